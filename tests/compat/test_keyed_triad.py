@@ -13,7 +13,7 @@ import pytest
 from palclient.cli import main
 from tests.compat.stored_state import unit_command
 from tests.support.etcd.cluster import ETCD, ETCD_SEARCH_PATH
-from tests.support.etcd.keyed_triad import PUBLISHER_KEY, ServerKeyTriad
+from tests.support.etcd.keyed_triad import PUBLISHER_KEY, KeyAuthenticatedTriad
 from tests.support.etcd.managed_triad import wait_until_healthy
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.released_servers import install_version, run_installed_palserver
@@ -35,7 +35,7 @@ def fixture_dir(request):
 @pytest.fixture
 def triad(fixture_dir, tmp_path):
     """An unstarted triad with a release's server keys. The tertiary also has its ``etcd.json``."""
-    with ServerKeyTriad(tmp_path) as keyed_triad:
+    with KeyAuthenticatedTriad(tmp_path) as keyed_triad:
         for node, name in zip(keyed_triad.nodes, HOSTNAMES, strict=True):
             shutil.copy(fixture_dir / name / "server.pem", node.directory)
             keyed_triad.run_init(node)

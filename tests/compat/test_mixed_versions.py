@@ -13,7 +13,7 @@ from palclient import Client
 from palclient.licenses.file.signing import new_key, write_key
 from tests.support.licenses import make_signed_license
 from tests.support.processes.children import wait_until
-from tests.support.processes.released_servers import VersionedServer
+from tests.support.processes.released_servers import ReleasedServerProcess
 from tests.support.processes.servers import DAY_S, ServerProcess
 from tests.support.releases import (
     CURRENT_SOURCE,
@@ -92,7 +92,7 @@ def test_client_and_palserver_of_different_versions_interoperate(commit, old_sid
     def license_command(line):
         return old.run("command", "license", *line.split(), cwd=tmp_path).strip()
 
-    with VersionedServer(tmp_path, sources["server"]) as server:
+    with ReleasedServerProcess(tmp_path, sources["server"]) as server:
         options = f"--servers {server.servername} --vendor {server.vendor} --hostids ANY"
         if is_signed:
             keys = [license_command("keygen publisher.pem")]

@@ -8,7 +8,7 @@ from palclient.licenses.file.signing import new_key, write_key
 from tests.support.licenses import make_signed_license
 from tests.support.processes.children import wait_until
 from tests.support.processes.released_servers import (
-    VersionedServer,
+    ReleasedServerProcess,
     install_version,
     run_admin_command,
     run_installed_palserver,
@@ -94,7 +94,7 @@ def test_license_in_signed_status_omits_comments_paths_and_other_signers(server)
 
 def test_current_server_refuses_license_already_served_by_0_3_0(tmp_path):
     """Release 0.3.0 derives the name of its license lock from the publisher key."""
-    with VersionedServer(tmp_path, release_source("3c9e8fe3")) as old:
+    with ReleasedServerProcess(tmp_path, release_source("3c9e8fe3")) as old:
         header = "\n".join(old.license_file.read_text().splitlines()[:2])
         old.license_file.write_text(
             make_signed_license(PUBLISHER_KEY, header, f"FEATURE F {old.vendor} 1.0 permanent 1")
@@ -107,7 +107,7 @@ def test_current_server_refuses_license_already_served_by_0_3_0(tmp_path):
 
 
 def test_0_3_0_serves_newly_issued_order_despite_expired_supersede_line(tmp_path):
-    with VersionedServer(tmp_path, release_source("3c9e8fe3"), "--license", tmp_path) as old:
+    with ReleasedServerProcess(tmp_path, release_source("3c9e8fe3"), "--license", tmp_path) as old:
         key = PublisherKey(PUBLISHER_KEY)
         header = "\n".join(old.license_file.read_text().splitlines()[:2])
         expired_line = f"FEATURE F {old.vendor} 1.0 1-jan-2020 2 ISSUED=1-jan-2019 SUPERSEDE"

@@ -8,7 +8,7 @@ from palclient import Client
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.children import wait_until
 from tests.support.processes.released_servers import (
-    VersionedServer,
+    ReleasedServerProcess,
     run_admin_command,
     versioned_triad,
 )
@@ -25,7 +25,7 @@ def extend_license(*nodes):
 @pytest.mark.parametrize("commit", SERVER_RELEASES)
 def test_refresh_gets_extended_expiry_from_released_server(tmp_path, commit):
     with (
-        VersionedServer(tmp_path, release_source(commit)) as server,
+        ReleasedServerProcess(tmp_path, release_source(commit)) as server,
         Client(server.start().servername) as client,
         client.checkout("G") as lease,
     ):

@@ -16,7 +16,7 @@ from tests.support.processes.children import wait_until
 from tests.support.processes.console import ConsoleClient
 from tests.support.processes.released_servers import (
     FEATURES,
-    VersionedServer,
+    ReleasedServerProcess,
     assert_sample_records_preserved,
     create_sample_records,
     install_version,
@@ -176,7 +176,7 @@ def console_paths(source):
 
 def record_single_server_outputs(source, directory, pages):
     """Run one version's single server, and describe each of its outputs as a set of strings."""
-    with VersionedServer(directory, source, "--ttl=600") as server:
+    with ReleasedServerProcess(directory, source, "--ttl=600") as server:
         if pages:  # 0.2.0, which has no console, does not support TIMEOUTALL.
             (directory / f"{server.vendor}.opt").write_text("TIMEOUTALL 900\n")
         records = create_sample_records(server.start())

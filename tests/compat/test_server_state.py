@@ -18,7 +18,7 @@ from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.children import wait_until
 from tests.support.processes.console import ConsoleClient
 from tests.support.processes.released_servers import (
-    VersionedServer,
+    ReleasedServerProcess,
     assert_sample_records_preserved,
     install_version,
     run_admin_command,
@@ -58,7 +58,7 @@ def is_json_subset(old, new):
 def test_single_server_restores_released_seats_queue_and_history(fixture_dir, tmp_path):
     """The second start reads the state that the first one wrote."""
     metadata, clock_offset_s = read_metadata(fixture_dir / "single.json")
-    with VersionedServer(
+    with ReleasedServerProcess(
         tmp_path, CURRENT_SOURCE, "--ttl=600", clock_offset_s=clock_offset_s
     ) as server:
         shutil.copytree(fixture_dir / "single", server.state_dir)
@@ -88,7 +88,7 @@ def restore_state_dir(fixture_dir, server):
 @since_0_3_0
 def test_single_server_restores_released_events_password_and_file_lists(fixture_dir, tmp_path):
     metadata, clock_offset_s = read_metadata(fixture_dir / "single.json")
-    with VersionedServer(
+    with ReleasedServerProcess(
         tmp_path, CURRENT_SOURCE, "--ttl=600", clock_offset_s=clock_offset_s
     ) as server:
         restore_state_dir(fixture_dir, server)
@@ -109,7 +109,9 @@ def test_single_server_restores_released_events_password_and_file_lists(fixture_
 def test_server_warns_if_clock_is_behind_released_clock_json(fixture_dir, tmp_path):
     """The server starts about two hours before the last run that ``clock.json`` records."""
     _, clock_offset_s = read_metadata(fixture_dir / "single.json")
-    with VersionedServer(tmp_path, CURRENT_SOURCE, clock_offset_s=clock_offset_s - 7200) as server:
+    with ReleasedServerProcess(
+        tmp_path, CURRENT_SOURCE, clock_offset_s=clock_offset_s - 7200
+    ) as server:
         server.state_dir.mkdir()
         shutil.copy(fixture_dir / "single" / "clock.json", server.state_dir)
         server.start()
@@ -119,7 +121,7 @@ def test_server_warns_if_clock_is_behind_released_clock_json(fixture_dir, tmp_pa
 @since_0_3_0
 def test_released_order_add_on_and_access_keys_file_still_work(fixture_dir, tmp_path):
     """The order has three seats and the add-on two. A key may start with a semicolon."""
-    with VersionedServer(
+    with ReleasedServerProcess(
         tmp_path, CURRENT_SOURCE, "--access-keys", fixture_dir / "access-keys.txt"
     ) as server:
         for name, path in (
@@ -139,7 +141,7 @@ def test_released_order_add_on_and_access_keys_file_still_work(fixture_dir, tmp_
 
 def test_downgrade_to_0_3_0_counts_shared_seat_that_was_borrowed(tmp_path):
     """Two checkouts share the only seat, and one borrows it. It is free once both check in."""
-    with VersionedServer(tmp_path, CURRENT_SOURCE, "--ttl=600") as server:
+    with ReleasedServerProcess(tmp_path, CURRENT_SOURCE, "--ttl=600") as server:
         head = server.license_file.read_text().partition("FEATURE")[0]
         terms = f"{server.vendor} 1.0 permanent 1 BORROW DUP_GROUP=U SIGN=0123ABCD"
         server.license_file.write_text(f"{head}FEATURE F {terms}\nFEATURE G {terms}\n")
@@ -222,7 +224,7 @@ def test_released_systemd_unit_starts_and_reloads_server(fixture_dir, tmp_path):
     unit = (fixture_dir / "palserver.service").read_text().replace("/FOLDER", str(tmp_path))
     (tmp_path / "a.opt").write_text("")
     with (
-        VersionedServer(tmp_path, CURRENT_SOURCE) as server,
+        ReleasedServerProcess(tmp_path, CURRENT_SOURCE) as server,
         tempfile.TemporaryDirectory() as socket_dir,
         socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify_socket,
     ):
@@ -254,7 +256,7 @@ def test_released_windows_service_command_is_accepted_with_all_flags(fixture_dir
     args = (fixture_dir / "windows-service.txt").read_text().split()
     assert args[:6] == ["PYTHON", "-m", "palserver", "service", "--hosted", "--name=palserver"]
     result = run_installed_palserver(
-        VersionedServer(tmp_path, CURRENT_SOURCE), *args[3:], "--user=palserver"
+        ReleasedServerProcess(tmp_path, CURRENT_SOURCE), *args[3:], "--user=palserver"
     )
     assert result.returncode == 0, result.stderr
     exec_start = " ".join(unit_command(result.stdout, "ExecStart")) + " "

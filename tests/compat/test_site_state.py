@@ -16,7 +16,7 @@ from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.children import wait_until
 from tests.support.processes.console import ConsoleClient
 from tests.support.processes.released_servers import (
-    VersionedServer,
+    ReleasedServerProcess,
     read_etcd_keys,
     run_admin_command,
     run_installed_palserver,
@@ -64,7 +64,7 @@ def read_events(node):
 def server(fixture_dir, tmp_path):
     """An unstarted server with a release's state and settings, and a license from a new signer."""
     _, clock_offset_s = read_metadata(fixture_dir / "single.json")
-    with VersionedServer(
+    with ReleasedServerProcess(
         tmp_path / "server", CURRENT_SOURCE, clock_offset_s=clock_offset_s
     ) as server:
         shutil.copytree(fixture_dir / "single", server.state_dir)

@@ -11,7 +11,7 @@ import tempfile
 from pathlib import Path
 
 from tests.support.etcd.cluster import ETCD, to_base64
-from tests.support.etcd.keyed_triad import ServerKeyTriad
+from tests.support.etcd.keyed_triad import KeyAuthenticatedTriad
 from tests.support.etcd.managed_triad import wait_until_healthy
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.children import wait_until
@@ -44,7 +44,7 @@ def store_checkpoints(triad, node, server_dir):
 
 
 fixture_dir.mkdir()
-with tempfile.TemporaryDirectory() as temp_dir, ServerKeyTriad(Path(temp_dir)) as triad:
+with tempfile.TemporaryDirectory() as temp_dir, KeyAuthenticatedTriad(Path(temp_dir)) as triad:
     for number, node in enumerate(triad.nodes, 1):
         install_version(source, node)
         init_dir = node.directory / "new"

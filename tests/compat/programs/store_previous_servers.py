@@ -13,7 +13,7 @@ from tests.support.etcd.cluster import free_port
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.children import wait_until
 from tests.support.processes.released_servers import (
-    VersionedServer,
+    ReleasedServerProcess,
     read_etcd_keys,
     run_admin_command,
     versioned_triad,
@@ -62,8 +62,8 @@ def store_server_state(name, node, statuses):
 def store_moved_server(temp_dir):
     """Move a server to a new address, and store its state at each stage of the move."""
     with (
-        VersionedServer(temp_dir / "old", source) as old,
-        VersionedServer(temp_dir / "new", source) as new,
+        ReleasedServerProcess(temp_dir / "old", source) as old,
+        ReleasedServerProcess(temp_dir / "new", source) as new,
     ):
         start_serving(old)
         old.stop()

@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 
 from tests.support.processes.released_servers import (
-    VersionedServer,
+    ReleasedServerProcess,
     create_sample_records,
     read_etcd_keys,
     run_admin_command,
@@ -50,7 +50,7 @@ def copy_state(node, name):
 def store_request_and_access_keys(directory):
     """Store the license request from ``init``, with a dummy host ID, and an access keys file."""
     run_installed_palserver(
-        VersionedServer(directory, source), "init", ".", "--name=lic1", "--port=27001"
+        ReleasedServerProcess(directory, source), "init", ".", "--name=lic1", "--port=27001"
     )
     save_json(
         "request.json", json.loads((directory / "request.json").read_text()) | {"hostid": "0a" * 6}
@@ -61,7 +61,7 @@ def store_request_and_access_keys(directory):
 
 def store_single_server(directory):
     """Store a single server's state directory, systemd unit and Windows service command."""
-    with VersionedServer(directory, source, "--ttl=600") as server:
+    with ReleasedServerProcess(directory, source, "--ttl=600") as server:
         (directory / f"{server.vendor}.opt").write_text("EXCLUDE F USER nobody\n")
         metadata = create_sample_records(server.start())
         set_password(server)

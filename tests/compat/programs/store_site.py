@@ -14,7 +14,7 @@ from pathlib import Path
 from tests.compat.sample_site import OPTIONS, TERMS, checkouts_by_group, sign_license_with_new_key
 from tests.support.processes.children import wait_until
 from tests.support.processes.released_servers import (
-    VersionedServer,
+    ReleasedServerProcess,
     read_etcd_keys,
     run_admin_command,
     run_installed_palserver,
@@ -153,7 +153,7 @@ def store_triad(directory):
 
 fixture_dir.mkdir()
 with tempfile.TemporaryDirectory() as temp_dir:
-    with VersionedServer(Path(temp_dir, "single"), source) as single_server:
+    with ReleasedServerProcess(Path(temp_dir, "single"), source) as single_server:
         configure_and_store_services(single_server)
         store_single_server(single_server)
     store_triad(Path(temp_dir, "triad"))

@@ -35,7 +35,7 @@ from palclient import (
 from palclient.client.sources.borrowed import files as borrowed_files
 from palclient.values import replace
 from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment, wait_until
-from tests.support.processes.released_servers import VersionedServer
+from tests.support.processes.released_servers import ReleasedServerProcess
 from tests.support.processes.servers import DAY_S, HOST, ServerProcess
 from tests.support.releases import home_environment, release_source
 from tests.support.systems import needs_posix
@@ -79,7 +79,7 @@ def get_server(tmp_path_factory):
             server.write_license(**FEATURES)
             server.options_file.write_text("EXCLUDE_BORROW NO_BORROW0 USER ann\n")
             return server.start()
-        server = stack.enter_context(VersionedServer(directory, release_source(version)))
+        server = stack.enter_context(ReleasedServerProcess(directory, release_source(version)))
         lines = [f"SERVER {HOST} ANY {server.port}", f"VENDOR {server.vendor}"]
         lines += [
             f"FEATURE {name} {server.vendor} 1.0 {terms} SIGN=0123ABCD"
@@ -94,9 +94,9 @@ def get_server(tmp_path_factory):
 
 @pytest.fixture
 def make_pool(get_server):
-    """A factory for a `FeaturePool` with the given license terms and server release."""
+    """A factory for a `IsolatedSeatPool` with the given license terms and server release."""
     with ExitStack() as stack:
-        yield lambda kind="ONE_SEAT", version=CURRENT_RELEASE: FeaturePool(
+        yield lambda kind="ONE_SEAT", version=CURRENT_RELEASE: IsolatedSeatPool(
             get_server(version), kind, stack
         )
 
@@ -108,7 +108,7 @@ class SeatUsage(NamedTuple):
     borrowed: int
 
 
-class FeaturePool:
+class IsolatedSeatPool:
     """The seats of a feature that no other test uses, and the clients that request them."""
 
     def __init__(self, server, kind, stack):

@@ -25,7 +25,7 @@ from palclient import (
 )
 from palclient.client.sources.borrowed import files as borrowed_files
 from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment, wait_until
-from tests.support.processes.released_servers import VersionedServer
+from tests.support.processes.released_servers import ReleasedServerProcess
 from tests.support.processes.servers import DAY_S, ServerProcess
 from tests.support.releases import home_environment, release_source
 from tests.support.systems import needs_posix
@@ -190,7 +190,7 @@ def test_lease_reacquires_seat_if_borrow_is_interrupted_after_grant(server, clie
 def test_borrow_from_old_server_takes_second_seat(tmp_path):
     """Release 0.2 cannot convert a held seat into a borrowed one."""
     with (
-        VersionedServer(tmp_path / "old", release_source("4e4238f4")) as old_server,
+        ReleasedServerProcess(tmp_path / "old", release_source("4e4238f4")) as old_server,
         Client(old_server.servername) as client,
     ):
         old_server.start()

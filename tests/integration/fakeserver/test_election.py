@@ -68,7 +68,7 @@ class ServingInterval:
     until_s: float
 
 
-class TriadObserver:
+class SplitBrainDetector:
     """Poll all nodes of a triad and fail if two serve at the same time."""
 
     def __init__(self, triad: FakeTriad) -> None:
@@ -146,7 +146,7 @@ def grants_checkout(node: FakeNode) -> bool:
 
 
 def start_in_order(
-    observer: TriadObserver,
+    observer: SplitBrainDetector,
     start_order: Sequence[Role],
     cut_links: frozenset[Link],
     *,
@@ -177,7 +177,7 @@ def start_in_order(
 
 
 def check_master_after_startup(
-    observer: TriadObserver,
+    observer: SplitBrainDetector,
     state: NetworkState,
     start_order: tuple[Role, ...],
     *,
@@ -202,7 +202,7 @@ def check_master_after_startup(
 
 
 def check_master_after_failures(
-    observer: TriadObserver,
+    observer: SplitBrainDetector,
     state: NetworkState,
     start_order: tuple[Role, ...],
     *,
@@ -245,7 +245,7 @@ def check_all_network_states(
     with FakeTriad(
         features={"X": 500}, primary_is_master=primary_is_master, heartbeat_s=HEARTBEAT_S
     ) as triad:
-        observer = TriadObserver(triad)
+        observer = SplitBrainDetector(triad)
         for state in NETWORK_STATES:
             for attempts_left in reversed(range(MAX_ATTEMPTS)):
                 if abort.is_set():

@@ -50,7 +50,7 @@ def generated_package(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]
         del sys.modules[name]
 
 
-class GeneratedClient:
+class GeneratedOpenApiClient:
     """Looks up the generated package's operations and models by name."""
 
     def __init__(self, generated_package: str) -> None:
@@ -75,7 +75,7 @@ class GeneratedClient:
 
 
 def test_generated_client_keeps_seat_through_four_failovers(generated_package: str) -> None:
-    client = GeneratedClient(generated_package)
+    client = GeneratedOpenApiClient(generated_package)
     lease_id = str(uuid4())
     checkout_body = client.build_model(
         "checkout",

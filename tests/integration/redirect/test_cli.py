@@ -45,7 +45,7 @@ class CommandResult:
     err: str
 
 
-class RedirectRunner:
+class RedirectCommandRunner:
     """Runs ``palclient redirect`` in this process, and writes INI files for it."""
 
     def __init__(self, directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -72,18 +72,18 @@ class RedirectRunner:
 @pytest.fixture
 def redirect_cli(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> RedirectRunner:
+) -> RedirectCommandRunner:
     """Return a runner for ``palclient redirect``, with temporary working and state directories."""
     monkeypatch.chdir(tmp_path)
     for name in ("XDG_STATE_HOME", "LOCALAPPDATA", "HOME"):
         monkeypatch.setenv(name, str(tmp_path / "state"))
-    return RedirectRunner(tmp_path, capsys)
+    return RedirectCommandRunner(tmp_path, capsys)
 
 
 # --------------------------------------------------------------------------------------- exit codes
 
 
-def test_run_prints_summary_and_working_undo_command(redirect_cli: RedirectRunner) -> None:
+def test_run_prints_summary_and_working_undo_command(redirect_cli: RedirectCommandRunner) -> None:
     path = redirect_cli.write_ini()
     result = redirect_cli("--to", NEW_TRIAD, ".")
     assert result.code == 0
@@ -109,7 +109,9 @@ def test_run_prints_summary_and_working_undo_command(redirect_cli: RedirectRunne
     assert path.read_text() == OLD_INI
 
 
-def test_failed_file_exits_with_1_and_other_files_are_changed(redirect_cli: RedirectRunner) -> None:
+def test_failed_file_exits_with_1_and_other_files_are_changed(
+    redirect_cli: RedirectCommandRunner,
+) -> None:
     redirect_cli.write_ini()
     result = redirect_cli("--to", NEW_TRIAD, "x.ini", "missing.ini")
     assert result.code == 1
@@ -152,7 +154,7 @@ def test_failed_file_exits_with_1_and_other_files_are_changed(redirect_cli: Redi
     ],
 )
 def test_usage_error_exits_with_2_and_changes_nothing(
-    redirect_cli: RedirectRunner, arguments: list[str]
+    redirect_cli: RedirectCommandRunner, arguments: list[str]
 ) -> None:
     path = redirect_cli.write_ini()
     result = redirect_cli(*arguments)
@@ -164,7 +166,7 @@ def test_usage_error_exits_with_2_and_changes_nothing(
     assert "invalid" not in result.err
 
 
-def test_invalid_servername_error_points_at_column(redirect_cli: RedirectRunner) -> None:
+def test_invalid_servername_error_points_at_column(redirect_cli: RedirectCommandRunner) -> None:
     result = redirect_cli("--to", "27000@a;27000@b;27000@c", "x.ini")
     assert result.err.splitlines()[:3] == [
         "--to, column 8: servers are separated by semicolons.",
@@ -173,7 +175,7 @@ def test_invalid_servername_error_points_at_column(redirect_cli: RedirectRunner)
     ]
 
 
-def test_check_exits_with_3_if_files_need_changing(redirect_cli: RedirectRunner) -> None:
+def test_check_exits_with_3_if_files_need_changing(redirect_cli: RedirectCommandRunner) -> None:
     path = redirect_cli.write_ini()
     result = redirect_cli("--to", NEW_TRIAD, "--check", ".")
     assert result.code == 3  # ExitCode.NEEDS_CHANGE
@@ -192,7 +194,7 @@ def test_check_exits_with_3_if_files_need_changing(redirect_cli: RedirectRunner)
     assert not (redirect_cli.directory / "state").exists()
 
 
-def test_run_exits_with_4_if_no_file_has_servername(redirect_cli: RedirectRunner) -> None:
+def test_run_exits_with_4_if_no_file_has_servername(redirect_cli: RedirectCommandRunner) -> None:
     assert redirect_cli("--to", NEW_TRIAD, ".").code == 4  # ExitCode.NOTHING_FOUND
 
     redirect_cli.write_ini(text="[A]\nb=1\n")
@@ -205,7 +207,7 @@ def test_run_exits_with_4_if_no_file_has_servername(redirect_cli: RedirectRunner
     assert redirect_cli("--to", NEW_TRIAD, "--from", OLD_TRIAD, str(path)).code == 0
 
 
-def test_undo_exits_with_1_if_file_was_edited_since(redirect_cli: RedirectRunner) -> None:
+def test_undo_exits_with_1_if_file_was_edited_since(redirect_cli: RedirectCommandRunner) -> None:
     path = redirect_cli.write_ini()
     redirect_cli("--to", NEW_TRIAD, "--journal", "j", ".")
     path.write_text("[mine]\n")
@@ -218,7 +220,7 @@ def test_undo_exits_with_1_if_file_was_edited_since(redirect_cli: RedirectRunner
 # ------------------------------------------------------------------------------------ what is shown
 
 
-def test_dry_run_prints_diff_and_writes_nothing(redirect_cli: RedirectRunner) -> None:
+def test_dry_run_prints_diff_and_writes_nothing(redirect_cli: RedirectCommandRunner) -> None:
     """Only the diff goes to stdout, so that it can be piped."""
     path = redirect_cli.write_ini()
     result = redirect_cli("--to", NEW_TRIAD, "--dry-run", "x.ini")
@@ -234,7 +236,9 @@ def test_dry_run_prints_diff_and_writes_nothing(redirect_cli: RedirectRunner) ->
     )
 
 
-def test_json_output_has_counts_and_details_of_every_file(redirect_cli: RedirectRunner) -> None:
+def test_json_output_has_counts_and_details_of_every_file(
+    redirect_cli: RedirectCommandRunner,
+) -> None:
     redirect_cli.write_ini("a.ini", "[A]\nSERVERNAME=27000@a ; remark\n")
     redirect_cli.write_ini("b.ini", "")
 
@@ -263,7 +267,7 @@ def test_json_output_has_counts_and_details_of_every_file(redirect_cli: Redirect
 
 @posix_only
 def test_undo_hint_is_omitted_if_no_file_was_written(
-    redirect_cli: RedirectRunner, monkeypatch: pytest.MonkeyPatch
+    redirect_cli: RedirectCommandRunner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = redirect_cli.write_ini()
     flushed: list[int] = []
@@ -281,7 +285,9 @@ def test_undo_hint_is_omitted_if_no_file_was_written(
 
 
 @posix_only
-def test_csv_report_handles_commas_and_non_utf8_file_names(redirect_cli: RedirectRunner) -> None:
+def test_csv_report_handles_commas_and_non_utf8_file_names(
+    redirect_cli: RedirectCommandRunner,
+) -> None:
     redirect_cli.write_ini()
     redirect_cli.write_ini("with,comma.ini")
     non_utf8_path = os.fsencode(redirect_cli.directory) + b"/\xff.ini"
@@ -303,7 +309,7 @@ def test_csv_report_handles_commas_and_non_utf8_file_names(redirect_cli: Redirec
     assert len((redirect_cli.directory / "report.csv").read_bytes().splitlines()) == 2
 
 
-def test_only_first_20_failures_are_printed(redirect_cli: RedirectRunner) -> None:
+def test_only_first_20_failures_are_printed(redirect_cli: RedirectCommandRunner) -> None:
     # None of these files exists.
     result = redirect_cli("--to", NEW_TRIAD, *(f"{number}.ini" for number in range(100)))
     assert len(result.err.splitlines()) == 21
@@ -311,7 +317,7 @@ def test_only_first_20_failures_are_printed(redirect_cli: RedirectRunner) -> Non
 
 
 def test_only_first_20_warnings_are_printed_but_report_has_all(
-    redirect_cli: RedirectRunner,
+    redirect_cli: RedirectCommandRunner,
 ) -> None:
     for number in range(30):
         redirect_cli.write_ini(f"{number:02}.ini", "[A]\nSERVERNAME=a\nSERVERNAME=b\n")
@@ -331,7 +337,7 @@ def open_pty() -> tuple[int, int]:
 
 
 @posix_only
-def test_progress_bar_is_shown_if_stderr_is_terminal(redirect_cli: RedirectRunner) -> None:
+def test_progress_bar_is_shown_if_stderr_is_terminal(redirect_cli: RedirectCommandRunner) -> None:
     redirect_cli.write_ini()
     controller_fd, terminal_fd = open_pty()
     program = "import sys; from palclient.cli.redirect import main; sys.exit(main())"
@@ -358,7 +364,7 @@ def test_progress_bar_is_shown_if_stderr_is_terminal(redirect_cli: RedirectRunne
     ],
 )
 def test_json_and_csv_use_status_label_of_run_mode(
-    redirect_cli: RedirectRunner, arguments: list[str], status: str
+    redirect_cli: RedirectCommandRunner, arguments: list[str], status: str
 ) -> None:
     """For example, a dry run reports "would change", and counts no file as changed."""
     redirect_cli.write_ini()
@@ -387,7 +393,7 @@ def test_json_and_csv_use_status_label_of_run_mode(
     ],
 )
 def test_json_error_document_is_printed_on_failure(
-    redirect_cli: RedirectRunner, arguments: list[str], exit_code: int
+    redirect_cli: RedirectCommandRunner, arguments: list[str], exit_code: int
 ) -> None:
     redirect_cli.write_ini()
     result = redirect_cli(*arguments, "--json")
@@ -398,7 +404,7 @@ def test_json_error_document_is_printed_on_failure(
     assert result.err
 
 
-def test_from_and_from_host_filters_are_combined(redirect_cli: RedirectRunner) -> None:
+def test_from_and_from_host_filters_are_combined(redirect_cli: RedirectCommandRunner) -> None:
     for name, servername in {
         "a": "27000@old1;27000@old2",
         "b": "@old1, 27000@OLD2",
@@ -419,7 +425,7 @@ def test_from_and_from_host_filters_are_combined(redirect_cli: RedirectRunner) -
     assert document["skipped"] == 1  # e
 
 
-def test_check_with_from_passes_after_port_change(redirect_cli: RedirectRunner) -> None:
+def test_check_with_from_passes_after_port_change(redirect_cli: RedirectCommandRunner) -> None:
     result = redirect_cli(
         "--port", "5", "--from", OLD_TRIAD, "--check", redirect_cli.write_ini("f.ini").name
     )
@@ -428,7 +434,7 @@ def test_check_with_from_passes_after_port_change(redirect_cli: RedirectRunner) 
     assert redirect_cli("--port", "5", "--from", OLD_TRIAD, "--check", "f.ini").code == 0
 
 
-def test_check_exits_with_9_if_no_file_matches_filter(redirect_cli: RedirectRunner) -> None:
+def test_check_exits_with_9_if_no_file_matches_filter(redirect_cli: RedirectCommandRunner) -> None:
     """A typo in --from must not look like a finished migration."""
     redirect_cli.write_ini()
     result = redirect_cli("--to", NEW_TRIAD, "--from", "27000@typo", "--check", ".")
@@ -440,7 +446,7 @@ def test_check_exits_with_9_if_no_file_matches_filter(redirect_cli: RedirectRunn
     assert redirect_cli("--to", NEW_TRIAD, "--from-host", "old*", "--check", ".").code == 3
 
 
-def test_counts_are_grouped_by_machine(redirect_cli: RedirectRunner) -> None:
+def test_counts_are_grouped_by_machine(redirect_cli: RedirectCommandRunner) -> None:
     """The machine is the first directory in which the paths differ."""
     for name in ("pc1/app/a.ini", "pc1/b/b.ini", "pc2/app/a.ini"):
         redirect_cli.write_ini(name)
@@ -456,7 +462,9 @@ def test_counts_are_grouped_by_machine(redirect_cli: RedirectRunner) -> None:
     assert document["machines"]["pc1"] == counts
 
 
-def test_make_ini_creates_crlf_file_and_never_overwrites(redirect_cli: RedirectRunner) -> None:
+def test_make_ini_creates_crlf_file_and_never_overwrites(
+    redirect_cli: RedirectCommandRunner,
+) -> None:
     result = redirect_cli("--to", NEW_TRIAD.replace(",", " , "), "--make-ini", "client.ini")
     path = redirect_cli.directory / "client.ini"
     assert result.code == 0
@@ -488,7 +496,7 @@ def test_make_ini_creates_crlf_file_and_never_overwrites(redirect_cli: RedirectR
     ],
 )
 def test_list_option_accepts_common_file_formats(
-    redirect_cli: RedirectRunner, content: bytes
+    redirect_cli: RedirectCommandRunner, content: bytes
 ) -> None:
     """The inputs imitate editors, cmd, PowerShell, ``find -print0`` and earlier reports."""
     (redirect_cli.directory / "list.txt").write_bytes(content)
@@ -499,7 +507,7 @@ def test_list_option_accepts_common_file_formats(
 
 
 def test_only_failed_retries_failures_and_can_overwrite_its_report(
-    redirect_cli: RedirectRunner,
+    redirect_cli: RedirectCommandRunner,
 ) -> None:
     redirect_cli.write_ini()
     assert redirect_cli("--to", NEW_TRIAD, "--report", "r.csv", "x.ini", "late.ini").code == 1
@@ -515,7 +523,7 @@ def test_only_failed_retries_failures_and_can_overwrite_its_report(
     assert redirect_cli("--to", NEW_TRIAD, "--only-failed", "r.csv").code == 0
 
 
-def test_aborted_run_keeps_previous_report(redirect_cli: RedirectRunner) -> None:
+def test_aborted_run_keeps_previous_report(redirect_cli: RedirectCommandRunner) -> None:
     """The report may be the only list of the files that failed."""
     redirect_cli("--to", NEW_TRIAD, "--report", "r.csv", "late.ini")
     before = (redirect_cli.directory / "r.csv").read_bytes()
@@ -537,7 +545,9 @@ def test_aborted_run_keeps_previous_report(redirect_cli: RedirectRunner) -> None
     "name",
     ["=1+1.ini", "-x.ini", "+x.ini", "@x.ini", "'=x.ini", "'x.ini", " =x.ini", "a;=x;' -y;'.ini"],
 )
-def test_csv_report_escapes_spreadsheet_formulas(redirect_cli: RedirectRunner, name: str) -> None:
+def test_csv_report_escapes_spreadsheet_formulas(
+    redirect_cli: RedirectCommandRunner, name: str
+) -> None:
     redirect_cli.write_ini(name, "[A]\nSERVERNAME==HYPERLINK(1)\n")
     redirect_cli("--to", "@new", "--report", "r.csv", "--", name)
     with (redirect_cli.directory / "r.csv").open(encoding="utf-8-sig", newline="") as file:
@@ -550,7 +560,7 @@ def test_csv_report_escapes_spreadsheet_formulas(redirect_cli: RedirectRunner, n
     assert list(read_path_list("r.csv")) == [name]
 
 
-def test_nul_separated_paths_are_read_verbatim(redirect_cli: RedirectRunner) -> None:
+def test_nul_separated_paths_are_read_verbatim(redirect_cli: RedirectCommandRunner) -> None:
     """``find -print0`` writes such lists."""
     (redirect_cli.directory / "list.txt").write_bytes(b' "a".ini \0new\nline.ini\0')
     assert list(read_path_list("list.txt")) == [' "a".ini ', "new\nline.ini"]
@@ -594,7 +604,7 @@ sys.exit(main(is_redirect_tool=is_tool))
 @pytest.mark.parametrize("import_number", [1, 3, 10, 30, 60, 90, 120])
 @pytest.mark.parametrize("entry_point", [["tool"], ["palclient", "redirect"]])
 def test_ctrl_c_during_imports_still_prints_one_json_document(
-    redirect_cli: RedirectRunner, entry_point: list[str], import_number: int
+    redirect_cli: RedirectCommandRunner, entry_point: list[str], import_number: int
 ) -> None:
     """A short run spends most of its time on imports, so Ctrl-C is likely to arrive there."""
     redirect_cli.write_ini()
@@ -630,7 +640,9 @@ def test_ctrl_c_during_imports_still_prints_one_json_document(
 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="Linux only: /dev/full")
-def test_summary_is_printed_even_if_report_cannot_be_written(redirect_cli: RedirectRunner) -> None:
+def test_summary_is_printed_even_if_report_cannot_be_written(
+    redirect_cli: RedirectCommandRunner,
+) -> None:
     """The files have been changed, so the user still needs the undo command."""
     path = redirect_cli.write_ini()
     program = "import sys; from palclient.cli.redirect import main; sys.exit(main())"
@@ -664,7 +676,7 @@ def test_summary_is_printed_even_if_report_cannot_be_written(redirect_cli: Redir
     assert f"/dev/full: the report is incomplete: {os.strerror(errno.ENOSPC)}." in result.stderr
 
 
-def test_unreadable_list_raises_config_error(redirect_cli: RedirectRunner) -> None:
+def test_unreadable_list_raises_config_error(redirect_cli: RedirectCommandRunner) -> None:
     with pytest.raises(ConfigError, match="cannot read the list"):
         read_path_list(str(redirect_cli.directory))
 
@@ -672,7 +684,9 @@ def test_unreadable_list_raises_config_error(redirect_cli: RedirectRunner) -> No
 # ---------------------------------------------------------------------------------------- verifying
 
 
-def test_verify_rejects_unreachable_servers_unless_forced(redirect_cli: RedirectRunner) -> None:
+def test_verify_rejects_unreachable_servers_unless_forced(
+    redirect_cli: RedirectCommandRunner,
+) -> None:
     path = redirect_cli.write_ini()
     with unreachable_servername() as servers:
         result = redirect_cli("--to", servers, "--verify", ".")
@@ -688,7 +702,7 @@ def test_verify_rejects_unreachable_servers_unless_forced(redirect_cli: Redirect
 
 
 @pytest.mark.real
-def test_verify_rejects_triad_without_master(redirect_cli: RedirectRunner) -> None:
+def test_verify_rejects_triad_without_master(redirect_cli: RedirectCommandRunner) -> None:
     path = redirect_cli.write_ini()
     with FakeTriad(features={"X": 1}, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
@@ -707,7 +721,7 @@ def test_verify_rejects_triad_without_master(redirect_cli: RedirectRunner) -> No
 
 
 def test_verify_uses_ca_file_from_environment(
-    redirect_cli: RedirectRunner, monkeypatch: pytest.MonkeyPatch
+    redirect_cli: RedirectCommandRunner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = redirect_cli.write_ini()
     with FakeTriad(in_process=True, tls=True, heartbeat_s=FAST_HEARTBEAT_S) as triad:
@@ -722,7 +736,7 @@ def test_verify_uses_ca_file_from_environment(
 
 
 def test_verify_reports_server_with_mismatched_certificate(
-    redirect_cli: RedirectRunner, monkeypatch: pytest.MonkeyPatch
+    redirect_cli: RedirectCommandRunner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = redirect_cli.write_ini()
     with FakeTriad(in_process=True, tls=True, heartbeat_s=FAST_HEARTBEAT_S) as triad:
@@ -737,7 +751,9 @@ def test_verify_reports_server_with_mismatched_certificate(
     assert "Fix that server's certificate" in result.err
 
 
-def test_verify_rejects_servername_that_does_not_match_triad(redirect_cli: RedirectRunner) -> None:
+def test_verify_rejects_servername_that_does_not_match_triad(
+    redirect_cli: RedirectCommandRunner,
+) -> None:
     path = redirect_cli.write_ini()
     with (
         FakeTriad(features={"X": 1}, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S) as triad,
@@ -785,7 +801,7 @@ def test_verify_rejects_servername_that_does_not_match_triad(redirect_cli: Redir
 
 
 def test_non_utf8_list_on_windows_is_rejected_with_advice(
-    redirect_cli: RedirectRunner, monkeypatch: pytest.MonkeyPatch
+    redirect_cli: RedirectCommandRunner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Set-Content and spreadsheets write legacy code pages, whose bytes are no valid file name."""
     (redirect_cli.directory / "list").write_bytes(b"M\xfcller.ini\r\n")
@@ -795,7 +811,9 @@ def test_non_utf8_list_on_windows_is_rejected_with_advice(
         read_path_list("list")
 
 
-def test_only_failed_accepts_report_with_deleted_columns(redirect_cli: RedirectRunner) -> None:
+def test_only_failed_accepts_report_with_deleted_columns(
+    redirect_cli: RedirectCommandRunner,
+) -> None:
     redirect_cli.write_ini(
         "report.csv", "path,status,machine\na.ini,failed,pc1\nb.ini,changed,pc2\n"
     )
@@ -806,7 +824,7 @@ def test_only_failed_accepts_report_with_deleted_columns(redirect_cli: RedirectR
 
 
 def test_undo_hint_quotes_paths_of_zipapp_and_journal(
-    redirect_cli: RedirectRunner, monkeypatch: pytest.MonkeyPatch
+    redirect_cli: RedirectCommandRunner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "argv", ["../my tools/one.pyz"])
     redirect_cli.write_ini()
@@ -818,7 +836,9 @@ def test_undo_hint_quotes_paths_of_zipapp_and_journal(
 
 @pytest.mark.long
 @posix_only
-def test_zipapp_runs_commands_without_installed_packages(redirect_cli: RedirectRunner) -> None:
+def test_zipapp_runs_commands_without_installed_packages(
+    redirect_cli: RedirectCommandRunner,
+) -> None:
     """The single-file tool needs only Python. It is slow to build, so one test covers it all."""
     subprocess.run(
         [sys.executable, ROOT / "tools" / "pyz.py", redirect_cli.directory / "one.pyz"], check=True

@@ -12,7 +12,7 @@ from tests.support.fixtures.wheel_install import install_wheel, wheel  # noqa: F
 from tests.support.processes.console import ConsoleClient
 from tests.support.processes.guides import (
     EVALUATION_BLOCK_COUNT,
-    GuideRunner,
+    DocumentedCommandRunner,
     follow_and_check_server_guide,
     follow_publisher_guide,
 )
@@ -46,7 +46,7 @@ def installation(wheel, tmp_path_factory):  # noqa: F811
 def guide_runner(installation, tmp_path):
     """Runs the commands of a how-to guide in an empty directory, using the installed wheel."""
     with ExitStack() as stack:
-        yield GuideRunner(installation.scripts_dir, tmp_path, stack)
+        yield DocumentedCommandRunner(installation.scripts_dir, tmp_path, stack)
 
 
 @pytest.mark.real

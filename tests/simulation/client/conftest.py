@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from tests.simulation.client.helpers import LICENSE_TERMS, MultiSourceApplication
+from tests.simulation.client.helpers import LICENSE_TERMS, LicenseFallbackApplication
 from tests.support.simulated.clients import (
     ClientSimulation,
     SimulatedComputer,
@@ -19,7 +19,7 @@ __all__ = ["isolated_default_clients", "scenario"]
 
 @pytest.fixture
 def app(scenario):
-    return MultiSourceApplication(scenario)
+    return LicenseFallbackApplication(scenario)
 
 
 @pytest.fixture

@@ -29,7 +29,7 @@ TODAY = date(2030, 3, 1)
 TOMORROW = date(2030, 3, 2)
 
 
-class MultiSourceApplication:
+class LicenseFallbackApplication:
     """An application with a server, a trial, and a license file that is not installed yet."""
 
     def __init__(self, redirect_scenario):

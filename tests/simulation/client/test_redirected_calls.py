@@ -9,7 +9,7 @@ from palclient import PalError, SeatsTaken, TriadUnavailable, Waiting
 from palclient.core.flow import FailureKind
 from palclient.issuing import Feature
 from tests.simulation.client.helpers import replace_license
-from tests.support.simulated.clients import SERVERNAME, TTL_S, SimulatedExchange
+from tests.support.simulated.clients import SERVERNAME, TTL_S, SimulatedHttpRequest
 from tests.support.simulated.redirects import ONE_SEAT, TWO_SEATS, drop_checkout_responses
 
 pytestmark = pytest.mark.usefixtures("isolated_default_clients")
@@ -101,13 +101,13 @@ def test_usage_and_status_follow_redirect_within_timeout(
     else:
         scenario.admin.rename_server()
     if failure_mode == "silent":
-        original_fail = SimulatedExchange.fail
+        original_fail = SimulatedHttpRequest.fail
 
         def fail_only_by_timeout(exchange, at, kind, **kwargs):
             if kind is FailureKind.TIMED_OUT:
                 original_fail(exchange, at, kind, **kwargs)
 
-        monkeypatch.setattr(SimulatedExchange, "fail", fail_only_by_timeout)
+        monkeypatch.setattr(SimulatedHttpRequest, "fail", fail_only_by_timeout)
     started_at = scenario.simulation.now
     report = getattr(scenario.client, call)(timeout=2)
     if call == "status":

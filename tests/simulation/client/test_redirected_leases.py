@@ -9,7 +9,7 @@ from palclient import LeaseLost, Reacquired, Waiting
 from palclient.client.sessions import session
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from tests.simulation.client.helpers import logged_warnings, replace_license
-from tests.support.simulated.clients import SERVERNAME, TTL_S, SimulatedExchange
+from tests.support.simulated.clients import SERVERNAME, TTL_S, SimulatedHttpRequest
 from tests.support.simulated.redirects import (
     IDLE_TIMEOUT_S,
     ONE_SEAT,
@@ -120,7 +120,7 @@ def test_lost_responses_from_new_server_do_not_take_second_seat(scenario, monkey
     lease = scenario.checkout()
     new_server = scenario.admin.redirect_to_new_server(TWO_SEATS)
     scenario.old_server.is_down = True
-    original_respond = SimulatedExchange.respond
+    original_respond = SimulatedHttpRequest.respond
     drop_times = []
 
     def drop_checkout_responses_for_8_s(exchange, at, reply):
@@ -129,7 +129,7 @@ def test_lost_responses_from_new_server_do_not_take_second_seat(scenario, monkey
         else:
             original_respond(exchange, at, reply)
 
-    monkeypatch.setattr(SimulatedExchange, "respond", drop_checkout_responses_for_8_s)
+    monkeypatch.setattr(SimulatedHttpRequest, "respond", drop_checkout_responses_for_8_s)
 
     def check_at_most_one_seat():
         assert new_server.seats_in_use() <= 1
@@ -202,7 +202,7 @@ def test_reactivated_lease_uses_trial_only_if_new_server_is_also_down(scenario, 
 def test_lease_garbage_collected_during_move_frees_new_seat(scenario, monkeypatch):
     other_lease = scenario.checkout()
     only_reference = [scenario.client.checkout("F")]
-    original_respond = SimulatedExchange.respond
+    original_respond = SimulatedHttpRequest.respond
     scenario.old_server.is_down = True
     scenario.simulation.advance(TTL_S / 2)
 
@@ -214,7 +214,7 @@ def test_lease_garbage_collected_during_move_frees_new_seat(scenario, monkeypatc
         only_reference.clear()
         original_respond(*args)
 
-    monkeypatch.setattr(SimulatedExchange, "respond", drop_lease_and_respond)
+    monkeypatch.setattr(SimulatedHttpRequest, "respond", drop_lease_and_respond)
     scenario.simulation.advance(10)
     assert only_reference == []
     assert new_server.seats_in_use() == 0

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from tests.simulation.engine.clients import SimulatedClient
     from tests.simulation.engine.nodes import SimulatedNode
-    from tests.simulation.engine.world import SimulatedWorld
+    from tests.simulation.engine.world import DiscreteEventSimulator
 
 from tests.simulation.engine.nodes import seats_by_checkout, users_holding_seats
 
@@ -59,7 +59,7 @@ class InvariantViolation:
 class InvariantChecker:
     """Observes the nodes and clients of a history, and records violated invariants."""
 
-    world: SimulatedWorld
+    world: DiscreteEventSimulator
     pool_size: int
     nodes: tuple[SimulatedNode, ...]
     clients: list[SimulatedClient]

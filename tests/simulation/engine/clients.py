@@ -39,9 +39,9 @@ from palclient.values import replace
 from tests.simulation.engine.nodes import RESET
 
 if TYPE_CHECKING:
-    from tests.simulation.engine.forged_responses import SignedResponseChannel, VerifyCallback
+    from tests.simulation.engine.forged_responses import ResponseForgeryInjector, VerifyCallback
     from tests.simulation.engine.nodes import SimulatedNode
-    from tests.simulation.engine.world import DriftingClock, SimulatedWorld
+    from tests.simulation.engine.world import DiscreteEventSimulator, DriftingClock
 
 CLOSE_RETRY_INTERVAL_S = 0.5
 START_WALL_S = 1.7e9  # the date at which each history begins
@@ -67,7 +67,7 @@ class SimulatedClient:
     def __init__(
         self,
         number: int,
-        world: SimulatedWorld,
+        world: DiscreteEventSimulator,
         nodes: tuple[SimulatedNode, ...],
         servername: ServerName,
         clock: DriftingClock,
@@ -85,7 +85,7 @@ class SimulatedClient:
         self.checkout_count = 0
         self.request_count = 0
         self.records: dict[str, LeaseRecord] = {}
-        self.signed_channel: SignedResponseChannel | None = (
+        self.signed_channel: ResponseForgeryInjector | None = (
             None  # for a client that checks signatures
         )
         self.owner = SeatOwnerId(machine=self.name, user=self.name)

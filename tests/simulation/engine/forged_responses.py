@@ -112,7 +112,7 @@ class StubTransport:
     after_fork = close = drop_connections
 
 
-class SignedResponseChannel:
+class ResponseForgeryInjector:
     """Signs, optionally forges, and verifies the responses to one client.
 
     Attributes:
@@ -221,12 +221,12 @@ class SignedResponseChannel:
 
 # --- forgeries ------------------------------------------------------------------------------------
 
-Forgery = Callable[[SignedResponseChannel, PendingRequest, Reply], Reply | None]
+Forgery = Callable[[ResponseForgeryInjector, PendingRequest, Reply], Reply | None]
 """Returns a replacement for the node's reply, or None to leave it unchanged."""
 
 
 def _replay_previous_response(
-    channel: SignedResponseChannel, call: PendingRequest, _genuine: Reply
+    channel: ResponseForgeryInjector, call: PendingRequest, _genuine: Reply
 ) -> Reply | None:
     """Return the response to an earlier request, unless it is valid for this one too."""
     earlier, reply = channel.last_exchanges.get(call.request.method, (call, None))
@@ -236,20 +236,20 @@ def _replay_previous_response(
 
 
 def _tamper_with_term(
-    _channel: SignedResponseChannel, _call: PendingRequest, genuine: Reply
+    _channel: ResponseForgeryInjector, _call: PendingRequest, genuine: Reply
 ) -> Reply:
     body = json.loads(genuine.body)
     return replace(genuine, body=json.dumps({**body, "term": body["term"] + 1}).encode())
 
 
 def _tamper_with_status(
-    _channel: SignedResponseChannel, _call: PendingRequest, genuine: Reply
+    _channel: ResponseForgeryInjector, _call: PendingRequest, genuine: Reply
 ) -> Reply:
     return replace(genuine, status=200 if genuine.status != 200 else 201)
 
 
 def _strip_signature(
-    _channel: SignedResponseChannel, _call: PendingRequest, genuine: Reply
+    _channel: ResponseForgeryInjector, _call: PendingRequest, genuine: Reply
 ) -> Reply:
     headers = [field for field in genuine.headers if field[0] != b"palclient-signature"]
     return replace(genuine, headers=tuple(headers))
@@ -262,7 +262,7 @@ def _grant_signed_by(name: str) -> Forgery:
 
 
 def _grant_more_seats_than_licensed(
-    channel: SignedResponseChannel, call: PendingRequest, genuine: Reply
+    channel: ResponseForgeryInjector, call: PendingRequest, genuine: Reply
 ) -> Reply | None:
     if call.request.method != "PUT" or json.loads(call.request.body)["count"] < 2:
         return None

@@ -13,10 +13,10 @@ from palclient.errors import PalError
 from palclient.models import ServerName
 from tests.simulation.engine.checks import InvariantChecker, InvariantViolation
 from tests.simulation.engine.clients import SimulatedClient
-from tests.simulation.engine.forged_responses import SignedResponseChannel
+from tests.simulation.engine.forged_responses import ResponseForgeryInjector
 from tests.simulation.engine.nodes import SimulatedNode
-from tests.simulation.engine.profiles import HistoryProfile
-from tests.simulation.engine.world import DriftingClock, SimulatedWorld
+from tests.simulation.engine.profiles import WorkloadProfile
+from tests.simulation.engine.world import DiscreteEventSimulator, DriftingClock
 
 FEATURE = "RISK_IND80"
 CHECKIN_DELAY_S = 0.05  # Without faults, a check-in takes effect within this time.
@@ -49,7 +49,7 @@ class HistorySubset:
 FULL_HISTORY = HistorySubset()
 
 
-def build_outcome(seed: int, history: BaseHistory) -> HistoryOutcome:
+def build_outcome(seed: int, history: BaseTriadSimulation) -> HistoryOutcome:
     """Return the result of a history that has run."""
     world = history.world
     checks = history.checks
@@ -65,7 +65,7 @@ def build_outcome(seed: int, history: BaseHistory) -> HistoryOutcome:
     )
 
 
-class BaseHistory:
+class BaseTriadSimulation:
     """The client load, fault schedule and final checks that both simulations share.
 
     A subclass sets the attributes below, and implements the methods that raise NotImplementedError.
@@ -79,12 +79,12 @@ class BaseHistory:
     checks: InvariantChecker
 
     def __init__(
-        self, seed: int, profile: HistoryProfile, *, keep_trace: bool, subset: HistorySubset
+        self, seed: int, profile: WorkloadProfile, *, keep_trace: bool, subset: HistorySubset
     ) -> None:
         self.profile = profile
         self.subset = subset
         self.is_healed = False
-        self.world = SimulatedWorld(seed, keep_trace=keep_trace)
+        self.world = DiscreteEventSimulator(seed, keep_trace=keep_trace)
         self.rng = self.world.rng
 
     def run(self) -> None:
@@ -123,7 +123,7 @@ class BaseHistory:
         client.on_response = self.checks.on_response
         client.on_event = self.checks.on_event
         if self.profile.is_signed:
-            client.signed_channel = SignedResponseChannel(
+            client.signed_channel = ResponseForgeryInjector(
                 FEATURE, partial(self.checks.record_forgery, client)
             )
 
@@ -353,13 +353,13 @@ class BaseHistory:
             self.world.after(CHECKIN_DELAY_S, lambda: self._next_final_checkout(clients))
 
 
-Fault = Callable[[BaseHistory, tuple[float, ...]], Callable[[], None]]
+Fault = Callable[[BaseTriadSimulation, tuple[float, ...]], Callable[[], None]]
 """Starts a fault, given four random numbers in [0, 1), and returns the function that ends it."""
 
 COMMON_FAULTS: dict[str, Fault] = {
-    "blackout": BaseHistory._blackout,
-    "degrade_network": BaseHistory._degrade_network,
-    "cut_client": BaseHistory._cut_client,
-    "client_sleep": BaseHistory._client_sleep,
-    "client_kill": BaseHistory._client_kill,
+    "blackout": BaseTriadSimulation._blackout,
+    "degrade_network": BaseTriadSimulation._degrade_network,
+    "cut_client": BaseTriadSimulation._cut_client,
+    "client_sleep": BaseTriadSimulation._client_sleep,
+    "client_kill": BaseTriadSimulation._client_kill,
 }

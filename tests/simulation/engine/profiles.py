@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class HistoryProfile:
+class WorkloadProfile:
     """The load and network conditions of a history. Rates are fractions between 0 and 1.
 
     Attributes:

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from tests.simulation.engine.checks import CHECKERS
 from tests.simulation.engine.history import HistoryOutcome, HistorySubset
-from tests.simulation.engine.profiles import HistoryProfile
+from tests.simulation.engine.profiles import WorkloadProfile
 
 MAX_ATTEMPTS = 60  # histories that shrinking may run, for faults and for clients each
 CHECKOUT_ID = re.compile(r"00000000-0000-4000-8000-([0-9a-f]{6})([0-9a-f]{6})")
@@ -17,7 +17,7 @@ REDUNDANT_LINES = ("log: OUT", "log: DENIED", "log: QUEUED", "log: CONNECTED")
 
 
 def shrink_history(
-    seed: int, profile: HistoryProfile, run_history: Callable[..., HistoryOutcome]
+    seed: int, profile: WorkloadProfile, run_history: Callable[..., HistoryOutcome]
 ) -> HistoryOutcome:
     """Remove faults, then clients, one by one while the same checker still fails.
 

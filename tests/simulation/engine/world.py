@@ -44,7 +44,7 @@ class NetworkConditions:
     cut_links: set[tuple[str, str]] = field(default_factory=set)
 
 
-class SimulatedWorld:
+class DiscreteEventSimulator:
     """The event queue, the random numbers, the network and the trace."""
 
     def __init__(self, seed: int, *, keep_trace: bool = False) -> None:

@@ -13,7 +13,12 @@ from unittest.mock import patch
 
 from palclient.models import Endpoint, ServerName
 from tests.simulation.engine.clients import SimulatedClient
-from tests.simulation.engine.history import FEATURE, FULL_HISTORY, BaseHistory, build_outcome
+from tests.simulation.engine.history import (
+    FEATURE,
+    FULL_HISTORY,
+    BaseTriadSimulation,
+    build_outcome,
+)
 from tests.simulation.etcd_triad.checks import EtcdInvariantChecker
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS, FakeEtcdCluster
 from tests.simulation.etcd_triad.faults import FAULTS
@@ -44,7 +49,9 @@ def run_history(seed, profile, *, keep_trace=False, subset=FULL_HISTORY):
 def create_history(seed, profile, *, keep_trace=False, subset=FULL_HISTORY):
     """Yield a history in which nothing has happened yet."""
     with _empty_directory() as directory:
-        history = EtcdTriadHistory(seed, profile, directory, keep_trace=keep_trace, subset=subset)
+        history = EtcdTriadSimulation(
+            seed, profile, directory, keep_trace=keep_trace, subset=subset
+        )
         with (
             nullcontext() if history.use_codecs else apply_shortcuts(),
             _isolate_product(history.world, seed),
@@ -92,7 +99,7 @@ def _isolate_product(world, seed):
         yield
 
 
-class EtcdTriadHistory(BaseHistory):
+class EtcdTriadSimulation(BaseTriadSimulation):
     """Three palservers, a fake etcd cluster, and their clients and faults."""
 
     faults = FAULTS

@@ -3,12 +3,12 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from tests.simulation.engine.profiles import HistoryProfile
+from tests.simulation.engine.profiles import WorkloadProfile
 from tests.simulation.etcd_triad.faults import FAULTS
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class EtcdTriadProfile(HistoryProfile):
+class EtcdFaultProfile(WorkloadProfile):
     """The load and faults of a history of palserver on etcd.
 
     Attributes:
@@ -51,17 +51,17 @@ _FAILOVERS = _fault_weights("kill", "stop", "cut_off", "freeze")
 PROFILES = {
     profile.name: profile
     for profile in (
-        EtcdTriadProfile(name="mixed", fault_weights=_ALL_BUT_RESTORE, faults=8),
-        EtcdTriadProfile(
+        EtcdFaultProfile(name="mixed", fault_weights=_ALL_BUT_RESTORE, faults=8),
+        EtcdFaultProfile(
             name="writes",
             fault_weights=_fault_weights("lost_responses", "late_responses", late_writes=3, stop=1),
         ),
-        EtcdTriadProfile(
+        EtcdFaultProfile(
             name="watches",
             fault_weights=_fault_weights("kill", "compact", "cut_off", stop=2, watch_gaps=4),
             seats=4,
         ),
-        EtcdTriadProfile(
+        EtcdFaultProfile(
             name="pauses",
             fault_weights=_fault_weights(
                 "freeze", "set_clock", "revoke_early", "depose_leader", suspend=3, cut_off=3
@@ -69,7 +69,7 @@ PROFILES = {
             fault_s=(2.0, 12.0),
             faults=4,
         ),
-        EtcdTriadProfile(
+        EtcdFaultProfile(
             name="etcd",
             fault_weights=_fault_weights(
                 "stop_members",
@@ -80,7 +80,7 @@ PROFILES = {
                 "cut_off",
             ),
         ),
-        EtcdTriadProfile(
+        EtcdFaultProfile(
             name="takeovers",
             fault_weights=_fault_weights(
                 "suspend",
@@ -95,41 +95,41 @@ PROFILES = {
             fault_s=(0.2, 4.0),
             clients=2,
         ),
-        EtcdTriadProfile(
+        EtcdFaultProfile(
             name="restores",
             fault_weights=_fault_weights(
                 "watch_gaps", "compact", "lost_responses", "stop_members", restore=3
             ),
             faults=4,
         ),
-        EtcdTriadProfile(
+        EtcdFaultProfile(
             name="unreachable masters",
             fault_weights=_FAILOVERS
             | _fault_weights("fill_database", "late_writes", "revoke_early", block_license_port=12),
             fault_s=(4.0, 12.0),
             faults=4,
         ),
-        EtcdTriadProfile(name="rereads", fault_weights=_FAILOVERS | {"reread": 5}),
-        EtcdTriadProfile(
+        EtcdFaultProfile(name="rereads", fault_weights=_FAILOVERS | {"reread": 5}),
+        EtcdFaultProfile(
             name="loans",
             fault_weights=_FAILOVERS | _fault_weights("set_clock", "lose_disk", "blackout"),
             borrow_rate=0.6,
         ),
-        EtcdTriadProfile(
+        EtcdFaultProfile(
             name="shared",
             fault_weights=_ALL_BUT_RESTORE,
             clients_per_user=2,
             clients=6,
             borrow_rate=0.0,
         ),
-        EtcdTriadProfile(
+        EtcdFaultProfile(
             name="growth",
             fault_weights=_FAILOVERS,
             starts_as_single_server=True,
             first_fault_s=12.0,
             faults=2,
         ),
-        EtcdTriadProfile(
+        EtcdFaultProfile(
             name="crowds",
             fault_weights=_FAILOVERS
             | _fault_weights(
@@ -140,7 +140,7 @@ PROFILES = {
             hold_s=10.0,
             borrow_rate=0.0,
         ),
-        EtcdTriadProfile(
+        EtcdFaultProfile(
             name="crowds, restored",
             fault_weights=_fault_weights("watch_gaps", "lost_responses", restore=2, extend_ttl=3),
             faults=7,
@@ -150,7 +150,7 @@ PROFILES = {
             clients=6,
             borrow_rate=0.0,
         ),
-        EtcdTriadProfile(
+        EtcdFaultProfile(
             name="one fault",
             fault_weights=_fault_weights(
                 "kill", "stop", "freeze", "suspend", "lose_machine", "lose_disk", "depose_leader"

@@ -19,7 +19,7 @@ from tests.simulation.etcd_triad.triad_control import restore_etcd
 pytestmark = pytest.mark.long
 
 
-class UsageHistoryTriad:
+class UsageBackupHarness:
     """Three running servers, with helpers to create and report usage."""
 
     def __init__(self, history):
@@ -71,7 +71,7 @@ def triad():
     """A running triad with 100 seats."""
     with create_history(seed=1, profile=PROFILES["one fault"]) as history:
         history.checks.pool_size = 100
-        yield UsageHistoryTriad(history)
+        yield UsageBackupHarness(history)
 
 
 @pytest.mark.parametrize("lost_index", range(3))

@@ -24,7 +24,7 @@ SEATS = 3
 SPLIT_BRAIN_WARNING = "can be granted twice"
 
 
-class MachineGroup(dict):
+class MachineReplacementScenario(dict):
     """The machines ``a`` to ``d``. A string such as ``"abc"`` names several of them."""
 
     def __init__(self, history, directory):
@@ -128,7 +128,9 @@ class MachineGroup(dict):
 @pytest.fixture
 def site(monkeypatch):
     with unstarted_triad() as history:
-        machines = MachineGroup(history, history.nodes[0].state_dir.parents[1] / "spare")
+        machines = MachineReplacementScenario(
+            history, history.nodes[0].state_dir.parents[1] / "spare"
+        )
         monkeypatch.setattr(status_probe, "probe_servers", machines.probe_servers)
         yield machines
 

@@ -31,7 +31,7 @@ import pytest
 from palclient.core.flow import PendingRequest
 from palclient.errors import PalError
 from palclient.events import Lost, Reacquired, Suspect
-from tests.support.simulated.renewal import SimulatedRenewer
+from tests.support.simulated.renewal import SimulatedLeaseRenewer
 from tests.support.simulated.runner import ScriptedResponse
 from tests.support.simulated.scripted_triad import (
     NodeBehavior,
@@ -169,7 +169,7 @@ def run_renewal_scenario(node_lines: list[str], options: dict[str, str]) -> list
     The last line counts the leases that are still valid.
     """
     ttl_s = float(options.get("ttl", 180))
-    renewer = SimulatedRenewer(ttl_s=ttl_s, random=float(options.get("random", 0)))
+    renewer = SimulatedLeaseRenewer(ttl_s=ttl_s, random=float(options.get("random", 0)))
     renewer.add_leases(
         *(f"id-{number}" for number in range(1, 1 + int(options.get("leases", 1)))),
         reacquire=options.get("reacquire") != "never",

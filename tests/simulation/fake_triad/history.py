@@ -19,15 +19,15 @@ from tests.simulation.engine.forged_responses import FORGERIES
 from tests.simulation.engine.history import (
     FEATURE,
     FULL_HISTORY,
-    BaseHistory,
+    BaseTriadSimulation,
     Fault,
     HistoryOutcome,
     HistorySubset,
     build_outcome,
 )
 from tests.simulation.engine.shortcuts import skip_encoding
-from tests.simulation.fake_triad.nodes import SimulatedFakeNode
-from tests.simulation.fake_triad.profiles import FakeTriadProfile
+from tests.simulation.fake_triad.nodes import SimulatedNodeProcess
+from tests.simulation.fake_triad.profiles import FakeTriadFaultProfile
 
 HEARTBEAT_S = 0.8
 FAULT_PHASE_S = 25.0  # the virtual seconds in which faults are injected
@@ -40,7 +40,7 @@ CLUSTER = "5eed0000-0000-4000-8000-000000000000"
 
 def run_history(
     seed: int,
-    profile: FakeTriadProfile,
+    profile: FakeTriadFaultProfile,
     *,
     keep_trace: bool = False,
     subset: HistorySubset = FULL_HISTORY,
@@ -51,7 +51,7 @@ def run_history(
     ``subset`` leaves out faults and clients, to shrink a failing history. ``use_codecs`` says
     whether messages are encoded to bytes. By default, one seed in ten encodes them.
     """
-    history = FakeTriadHistory(
+    history = FakeTriadSimulation(
         seed, profile, keep_trace=keep_trace, subset=subset, use_codecs=use_codecs
     )
     with nullcontext() if history.use_codecs else skip_encoding():
@@ -59,7 +59,7 @@ def run_history(
     return build_outcome(seed, history)
 
 
-class FakeTriadHistory(BaseHistory):
+class FakeTriadSimulation(BaseTriadSimulation):
     """Three fakeserver nodes, and their clients and faults."""
 
     fault_phase_s = FAULT_PHASE_S
@@ -67,7 +67,7 @@ class FakeTriadHistory(BaseHistory):
     def __init__(
         self,
         seed: int,
-        profile: FakeTriadProfile,
+        profile: FakeTriadFaultProfile,
         *,
         keep_trace: bool = False,
         subset: HistorySubset = FULL_HISTORY,
@@ -122,7 +122,7 @@ class FakeTriadHistory(BaseHistory):
             f"{self.profile.seats} seats; a lease lasts {self.ttl_s:.2f} s; a silent node is lost"
             f" after {failover:.2f} s; {master_policy}",
         )
-        processes: tuple[SimulatedFakeNode | SimulatedClient, ...] = (*self.nodes, *self.clients)
+        processes: tuple[SimulatedNodeProcess | SimulatedClient, ...] = (*self.nodes, *self.clients)
         drifts = ", ".join(f"{process.name} {process.clock.rate - 1:+.2%}" for process in processes)
         world.record("clocks", f"off by {drifts}")
 
@@ -137,11 +137,11 @@ class FakeTriadHistory(BaseHistory):
 
     # --- nodes ---
 
-    def _new_node(self, role: Role, *, fsync: bool) -> SimulatedFakeNode:
+    def _new_node(self, role: Role, *, fsync: bool) -> SimulatedNodeProcess:
         """Return a node whose wall clock is correct despite the offset of its monotonic clock."""
         clock = self._random_clock()
         config = replace(self._node_config(role), wall_epoch_s=START_WALL_S - clock.offset_s)
-        return SimulatedFakeNode(
+        return SimulatedNodeProcess(
             config,
             self.world,
             clock,
@@ -165,7 +165,7 @@ class FakeTriadHistory(BaseHistory):
             chunk_size=self.profile.chunk_size,
         )
 
-    def _resume_node(self, node: SimulatedFakeNode) -> None:
+    def _resume_node(self, node: SimulatedNodeProcess) -> None:
         """Cancel any scheduled crash or power cut, and resume the node."""
         node.crash_after_effects = None
         node.entries_surviving_flush = None
@@ -281,21 +281,21 @@ class FakeTriadHistory(BaseHistory):
 
 # The order determines which fault a seed selects.
 FAULTS: dict[str, Fault] = {
-    "kill": FakeTriadHistory._kill,
-    "power_cut": FakeTriadHistory._power_cut,
-    "crash_mid_step": FakeTriadHistory._crash_mid_step,
-    "freeze": FakeTriadHistory._freeze,
-    "stop": FakeTriadHistory._stop,
-    "cut_link": FakeTriadHistory._cut_link,
-    "cut_one_way": FakeTriadHistory._cut_one_way,
-    "isolate": FakeTriadHistory._isolate,
-    "cut_client": FakeTriadHistory._cut_client,
-    "degrade_network": FakeTriadHistory._degrade_network,
-    "client_sleep": FakeTriadHistory._client_sleep,
-    "client_kill": FakeTriadHistory._client_kill,
-    "blackout": FakeTriadHistory._blackout,
-    "copy_seats": FakeTriadHistory._copy_seats,
-    "clock_back": FakeTriadHistory._clock_back,
-    "forge_responses": FakeTriadHistory._forge_responses,
-    "power_cut_in_flush": FakeTriadHistory._power_cut_in_flush,
+    "kill": FakeTriadSimulation._kill,
+    "power_cut": FakeTriadSimulation._power_cut,
+    "crash_mid_step": FakeTriadSimulation._crash_mid_step,
+    "freeze": FakeTriadSimulation._freeze,
+    "stop": FakeTriadSimulation._stop,
+    "cut_link": FakeTriadSimulation._cut_link,
+    "cut_one_way": FakeTriadSimulation._cut_one_way,
+    "isolate": FakeTriadSimulation._isolate,
+    "cut_client": FakeTriadSimulation._cut_client,
+    "degrade_network": FakeTriadSimulation._degrade_network,
+    "client_sleep": FakeTriadSimulation._client_sleep,
+    "client_kill": FakeTriadSimulation._client_kill,
+    "blackout": FakeTriadSimulation._blackout,
+    "copy_seats": FakeTriadSimulation._copy_seats,
+    "clock_back": FakeTriadSimulation._clock_back,
+    "forge_responses": FakeTriadSimulation._forge_responses,
+    "power_cut_in_flush": FakeTriadSimulation._power_cut_in_flush,
 }

@@ -58,7 +58,7 @@ from palserver.model.seats import CheckoutTombstone, Record, SeatGrant, SeatTabl
 from palserver.model.timing import LONG_AGO, NEVER
 from palserver.wire import guard
 from tests.simulation.fake_triad.history import run_history
-from tests.simulation.fake_triad.nodes import SimulatedDisk, SimulatedFakeNode
+from tests.simulation.fake_triad.nodes import SimulatedDisk, SimulatedNodeProcess
 from tests.simulation.fake_triad.profiles import PROFILES
 from tests.simulation.fake_triad.scenarios import run_scenario
 
@@ -847,7 +847,7 @@ _ALL = (
     ),
     SafeguardMutation(
         rule="E7 a master's own copy counts when it is flushed",
-        apply=_patch_attribute(SimulatedFakeNode, "is_blocked", False),
+        apply=_patch_attribute(SimulatedNodeProcess, "is_blocked", False),
         scenario="master_power_cut_during_flush",
     ),
     SafeguardMutation(

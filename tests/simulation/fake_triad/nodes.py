@@ -45,7 +45,7 @@ from tests.simulation.engine.shortcuts import UnencodedRequest
 
 if TYPE_CHECKING:
     from palclient.core.flow import HttpRequest
-    from tests.simulation.engine.world import DriftingClock, SimulatedWorld
+    from tests.simulation.engine.world import DiscreteEventSimulator, DriftingClock
 
 SERVING_STATES = (ReplicaState.SERVING, ReplicaState.DRAINING)
 LOG_EFFECTS = (OpenLog, AppendRecords, AppendPiece, AdoptPieces, CompactLog)
@@ -130,7 +130,7 @@ class SimulatedDisk:
         )
 
 
-class SimulatedFakeNode:
+class SimulatedNodeProcess:
     """A fakeserver node whose process can crash, freeze or lose power.
 
     ``after_step`` is called after each event. ``use_codecs`` encodes responses and peer messages. A
@@ -141,7 +141,7 @@ class SimulatedFakeNode:
     def __init__(
         self,
         config: FakeNodeConfig,
-        world: SimulatedWorld,
+        world: DiscreteEventSimulator,
         clock: DriftingClock,
         *,
         fsync: bool,
@@ -157,13 +157,13 @@ class SimulatedFakeNode:
         self.flush_s = flush_s
         # If set, the next flush ends in a power cut that this many of its entries survive.
         self.entries_surviving_flush: int | None = None
-        self.peers: dict[object, SimulatedFakeNode] = {}
+        self.peers: dict[object, SimulatedNodeProcess] = {}
         self.node: NodeStateMachine | None = None
         self.is_paused = False
         self.start_count = 0
         # If set, the node crashes after this many effects of its next step.
         self.crash_after_effects: int | None = None
-        self.after_step: Callable[[SimulatedFakeNode, tuple[Effect, ...]], None] = (
+        self.after_step: Callable[[SimulatedNodeProcess, tuple[Effect, ...]], None] = (
             lambda _node, _effects: None
         )
         self._inbox: list[Event] = []

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from tests.simulation.engine.profiles import HistoryProfile
+from tests.simulation.engine.profiles import WorkloadProfile
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FakeTriadProfile(HistoryProfile):
+class FakeTriadFaultProfile(WorkloadProfile):
     """The load and faults of a history of the fake triad.
 
     Attributes:
@@ -44,12 +44,12 @@ class FakeTriadProfile(HistoryProfile):
 PROFILES = {
     profile.name: profile
     for profile in (
-        FakeTriadProfile(),
-        FakeTriadProfile(name="drift", drift=0.0099, freeze=5, cut_link=5, faults=6),
-        FakeTriadProfile(
+        FakeTriadFaultProfile(),
+        FakeTriadFaultProfile(name="drift", drift=0.0099, freeze=5, cut_link=5, faults=6),
+        FakeTriadFaultProfile(
             name="slow", slow_rate=0.3, slow_s=2.0, loss_rate=0.03, duplicate_rate=0.05
         ),
-        FakeTriadProfile(
+        FakeTriadFaultProfile(
             name="reboots",
             power_cut=8,
             kill=5,
@@ -58,11 +58,11 @@ PROFILES = {
             faults=12,
             fault_s=(0.05, 5.0),
         ),
-        FakeTriadProfile(
+        FakeTriadFaultProfile(
             name="flapping", cut_link=10, cut_one_way=10, isolate=5, faults=20, fault_s=(0.1, 4.5)
         ),
         # Tables travel one or two records at a time, while nodes and links fail.
-        FakeTriadProfile(
+        FakeTriadFaultProfile(
             name="pieces",
             seats=12,
             chunk_size=1,
@@ -78,7 +78,7 @@ PROFILES = {
             hold_s=2.0,
             think_s=1.0,
         ),
-        FakeTriadProfile(
+        FakeTriadFaultProfile(
             name="thousands",
             clients=3,
             seats=3_000,
@@ -91,7 +91,7 @@ PROFILES = {
             fault_s=(0.05, 5.0),
         ),
         # Borrowed seats must survive failovers, power cuts and lost returns.
-        FakeTriadProfile(
+        FakeTriadFaultProfile(
             name="borrowed",
             borrow_rate=0.5,
             seats=3,
@@ -107,7 +107,7 @@ PROFILES = {
             think_s=1.0,
         ),
         # Responses are forged, and the files of borrowed seats are edited.
-        FakeTriadProfile(
+        FakeTriadFaultProfile(
             name="strangers",
             is_signed=True,
             forge_responses=20,
@@ -121,7 +121,7 @@ PROFILES = {
             think_s=1.0,
         ),
         # A master's records reach the other nodes before its own disk has them.
-        FakeTriadProfile(
+        FakeTriadFaultProfile(
             name="flushes",
             flush_s=0.05,
             power_cut_in_flush=12,
@@ -133,14 +133,16 @@ PROFILES = {
             think_s=1.0,
         ),
         # Shared seats pass between a user's clients while masters change.
-        FakeTriadProfile(
+        FakeTriadFaultProfile(
             name="shared", clients_per_user=2, clients=6, multi_seat_rate=0.3, kill=6, think_s=1.0
         ),
-        FakeTriadProfile(
+        FakeTriadFaultProfile(
             name="full", clients=8, seats=1, hold_s=8.0, think_s=0.2, multi_seat_rate=0.0
         ),
-        FakeTriadProfile(name="frozen", freeze=12, client_sleep=4, faults=10, fault_s=(1.0, 12.0)),
-        FakeTriadProfile(
+        FakeTriadFaultProfile(
+            name="frozen", freeze=12, client_sleep=4, faults=10, fault_s=(1.0, 12.0)
+        ),
+        FakeTriadFaultProfile(
             name="one fault",
             clients=3,
             seats=4,
@@ -162,7 +164,7 @@ PROFILES = {
 }
 
 
-FLEXNET = FakeTriadProfile(
+FLEXNET = FakeTriadFaultProfile(
     name="flexnet",
     grants="flexnet",
     clients=8,

@@ -30,7 +30,7 @@ from tests.simulation.engine.shortcuts import unfrozen_dataclasses
 from tests.simulation.engine.shrink import shrink_history
 from tests.simulation.fake_triad.history import run_history
 from tests.simulation.fake_triad.mutations import MUTATIONS, MutationResult, run_mutation
-from tests.simulation.fake_triad.profiles import FLEXNET, PROFILES, FakeTriadProfile
+from tests.simulation.fake_triad.profiles import FLEXNET, PROFILES, FakeTriadFaultProfile
 from tests.support.cpus import count_cpus
 
 BATCH_SIZE = 25  # histories per task; a small number keeps the progress display current
@@ -47,7 +47,7 @@ class RunSummary:
 
     histories: Counter[str] = field(default_factory=Counter)
     violation_counts: Counter[str] = field(default_factory=Counter)
-    failed: list[tuple[FakeTriadProfile, int]] = field(default_factory=list)
+    failed: list[tuple[FakeTriadFaultProfile, int]] = field(default_factory=list)
     grants: int = 0
     masters: int = 0
     cpu_s: float = 0.0
@@ -214,7 +214,7 @@ def run_mutations(pool: ProcessPoolExecutor, seed: int) -> list[MutationResult]:
     return [mutation_results[name] for name in MUTATIONS]
 
 
-def find_over_issuing_seeds(profile: FakeTriadProfile, seed: int) -> list[int]:
+def find_over_issuing_seeds(profile: FakeTriadFaultProfile, seed: int) -> list[int]:
     """Return the seeds at which clients hold more seats than there are."""
     return [
         number

@@ -17,10 +17,10 @@ from tests.simulation.engine.clients import SimulatedClient
 from tests.simulation.engine.history import FEATURE
 from tests.simulation.engine.nodes import seats_by_checkout
 from tests.simulation.fake_triad.history import HEARTBEAT_S
-from tests.simulation.fake_triad.nodes import SimulatedDisk, SimulatedFakeNode
-from tests.simulation.fake_triad.profiles import FakeTriadProfile
+from tests.simulation.fake_triad.nodes import SimulatedDisk, SimulatedNodeProcess
+from tests.simulation.fake_triad.profiles import FakeTriadFaultProfile
 from tests.simulation.fake_triad.scripted_history import (
-    ScriptedHistory,
+    ScriptedTriadSimulation,
     failed_checks,
     ignore_result,
     partition_candidates,
@@ -28,12 +28,12 @@ from tests.simulation.fake_triad.scripted_history import (
 )
 from tests.simulation.fake_triad.service_scenarios import SERVICE_SCENARIOS
 
-StepCallback = Callable[[SimulatedFakeNode, tuple[Effect, ...]], None]
+StepCallback = Callable[[SimulatedNodeProcess, tuple[Effect, ...]], None]
 
 
 def lost_checkout_response() -> tuple[str, ...]:
     """Check that a checkout that is retried after a lost response holds only one seat (G3)."""
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     client = history.clients[0]
     primary = history.nodes[0]
     history.world.network.cut_links.add((primary.name, client.name))
@@ -45,7 +45,7 @@ def lost_checkout_response() -> tuple[str, ...]:
 
 def denial_is_final() -> tuple[str, ...]:
     """Check that a client does not try the other nodes after the master denies it (G6)."""
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     holder = history.clients[0]
     denied_client = history.clients[1]
     history.checkout(holder, count=history.profile.seats)
@@ -81,7 +81,7 @@ def _log_requests(
 
 def stale_master_grant() -> tuple[str, ...]:
     """Check that a client rejects a grant from a deposed master in an old term."""
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     client = history.clients[0]
     primary = history.nodes[0]
     history.checkout(client)
@@ -136,7 +136,7 @@ def _act_as_stale_master(node: object, *, term: int) -> None:
 
 def grant_known_only_to_tertiary() -> tuple[str, ...]:
     """Check that a grant replicated only to the tertiary survives the primary's crash (G2, E3)."""
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     primary = history.nodes[0]
     secondary = history.nodes[1]
     history.world.network.cut_links |= {("primary", "secondary"), ("secondary", "primary")}
@@ -155,7 +155,7 @@ def grant_known_only_to_tertiary() -> tuple[str, ...]:
 def slow_table_transfer() -> tuple[str, ...]:
     """Check that an election succeeds if the table transfer outlasts the failover time (E3)."""
     seats = 1_500
-    history = ScriptedHistory(profile=FakeTriadProfile(seats=seats, chunk_size=1))
+    history = ScriptedTriadSimulation(profile=FakeTriadFaultProfile(seats=seats, chunk_size=1))
     primary, secondary, tertiary = history.nodes
     history.checks.allow_lease_loss()
     tertiary.crash()
@@ -176,7 +176,7 @@ def unreplicated_grants() -> tuple[str, ...]:
     It allocates seats to two clients. The first times out, and the next master gives that seat to
     the second, which must not end up with both.
     """
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     others = ("secondary", "tertiary")
     cut = {("primary", other) for other in others} | {(other, "primary") for other in others}
     history.world.network.cut_links |= cut
@@ -203,7 +203,7 @@ def unreplicated_grants() -> tuple[str, ...]:
 
 def suspended_holder() -> tuple[str, ...]:
     """Check that a suspended client's leases are invalid before its seats are granted again."""
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     sleeper = history.clients[0]
     waiter = history.clients[1]
     _, errors = history.checkout(sleeper, count=history.profile.seats, timeout_s=0.5)
@@ -233,7 +233,7 @@ def competing_candidates() -> tuple[str, ...]:
     """
     failures: set[str] = set()
     for tenths in range(0, 8, 2):
-        history = ScriptedHistory()
+        history = ScriptedTriadSimulation()
         primary = history.nodes[0]
         client = history.clients[0]
         history.world.network.cut_links |= {("primary", "secondary"), ("secondary", "primary")}
@@ -265,7 +265,7 @@ def restarted_voter() -> tuple[str, ...]:
 
     The secondary, which cannot reach the primary, would otherwise become a second master.
     """
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     # The secondary keeps requesting votes, and the tertiary refuses.
     partition_candidates(history, failover_s(HEARTBEAT_S) + 1)
     tertiary = history.nodes[2]
@@ -284,7 +284,7 @@ def follower_loses_records() -> tuple[str, ...]:
 def second_restart_after_data_loss() -> tuple[str, ...]:
     """Check that a node that lost records still knows this after a second restart (E2, E7)."""
 
-    def restart_twice(tertiary: SimulatedFakeNode) -> None:
+    def restart_twice(tertiary: SimulatedNodeProcess) -> None:
         _restart_after_power_cut(tertiary)
         tertiary.world.advance(0.1)
         tertiary.crash()
@@ -299,7 +299,7 @@ def delayed_append_after_data_loss() -> tuple[str, ...]:
     The tertiary loses a grant in a power cut, and then receives an old message from the dead master
     that happens to continue its truncated log.
     """
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     primary, _, tertiary = history.nodes
     receive_peer_message = tertiary.receive_peer_message
     messages = list[Message]()
@@ -332,7 +332,7 @@ def follower_disk_wiped() -> tuple[str, ...]:
 
 def rolling_disk_replacement() -> tuple[str, ...]:
     """Check that borrowed seats survive the replacement of each node's disk in turn (B6)."""
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     history.checks.allow_lease_loss()
     client, other = history.clients[:2]
     for _ in range(history.profile.seats):
@@ -365,13 +365,13 @@ def crash_during_catch_up() -> tuple[str, ...]:
 
 
 def _crash_during_catch_up(
-    lose_records: Callable[[SimulatedFakeNode], None], surviving_writes: int
+    lose_records: Callable[[SimulatedNodeProcess], None], surviving_writes: int
 ) -> tuple[str, ...]:
     """Kill the tertiary partway through storing the master's table, then kill the master.
 
     Return the failed checks.
     """
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     primary, _, tertiary = history.nodes
     partition_candidates(history, 2.0)
     _, errors = history.checkout(history.clients[0], timeout_s=0.5)
@@ -400,20 +400,23 @@ def _crash_during_catch_up(
 
 def master_power_cut_during_flush() -> tuple[str, ...]:
     """Check that a master does not confirm a grant before its own flush has finished (E7)."""
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     primary, _, tertiary = history.nodes
     return _cut_power_during_flush(history, unpowered=primary, other=tertiary)
 
 
 def follower_power_cut_during_flush() -> tuple[str, ...]:
     """Check that a follower does not acknowledge a grant before its flush has finished (E7)."""
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     primary, _, tertiary = history.nodes
     return _cut_power_during_flush(history, unpowered=tertiary, other=primary)
 
 
 def _cut_power_during_flush(
-    history: ScriptedHistory, *, unpowered: SimulatedFakeNode, other: SimulatedFakeNode
+    history: ScriptedTriadSimulation,
+    *,
+    unpowered: SimulatedNodeProcess,
+    other: SimulatedNodeProcess,
 ) -> tuple[str, ...]:
     """Cut one node's power while it flushes a grant, and kill the other node that has the grant.
 
@@ -457,7 +460,7 @@ def _cut_power_during_catch_up(surviving_writes: int) -> tuple[str, ...]:
 
     Return the failed checks.
     """
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     primary, _, tertiary = history.nodes
     partition_candidates(history, 2.0)
     _, errors = history.checkout(history.clients[0], timeout_s=0.5)
@@ -485,26 +488,26 @@ def _cut_power_during_catch_up(surviving_writes: int) -> tuple[str, ...]:
     return failed_checks(history) if ran_as_planned else ("liveness: no table arrived",)
 
 
-def _restart_with_empty_disk(node: SimulatedFakeNode) -> None:
+def _restart_with_empty_disk(node: SimulatedNodeProcess) -> None:
     node.crash()
     node.disk = SimulatedDisk(fsync=False)
     node.start()
 
 
-def _restart_after_power_cut(node: SimulatedFakeNode) -> None:
+def _restart_after_power_cut(node: SimulatedNodeProcess) -> None:
     node.disk.fsync = False
     node.crash(power_cut=True)
     node.start()
 
 
 def _lose_both_copies_of_grant(
-    lose_records: Callable[[SimulatedFakeNode], None],
+    lose_records: Callable[[SimulatedNodeProcess], None],
 ) -> tuple[str, ...]:
     """Replicate a grant only to the tertiary, kill the primary, and make the tertiary lose it.
 
     No new master may serve until the lease has expired. Return the failed checks.
     """
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     primary, _, tertiary = history.nodes
     partition_candidates(history, 2.0)
     _, errors = history.checkout(history.clients[0], timeout_s=0.5)
@@ -519,7 +522,7 @@ def restart_after_vote() -> tuple[str, ...]:
     """Check that a node that restarts right after voting does not vote again in that term (E1)."""
     failures: set[str] = set()
     for tenths in range(0, 10, 2):
-        history = ScriptedHistory()
+        history = ScriptedTriadSimulation()
         primary, secondary, tertiary = history.nodes
         partition_candidates(history, 0.1)
         primary.crash()
@@ -539,7 +542,7 @@ def partial_acknowledgement() -> tuple[str, ...]:
 
     The master is partitioned after it has sent only the first grant to its followers.
     """
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     primary = history.nodes[0]
     first, second = history.clients[:2]
     history.world.network.delay_s = (0.01, 0.01)
@@ -575,7 +578,7 @@ def _start_checkout(client: SimulatedClient, granted: list[str]) -> None:
 
 def delayed_heartbeat_responses() -> tuple[str, ...]:
     """Check that delayed heartbeat responses do not extend a partitioned master's lease (E5)."""
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     failover_time_s = failover_s(HEARTBEAT_S)
     history.checks.allow_lease_loss()
     history.world.network.delay_s = (0.7, 0.7)
@@ -593,14 +596,14 @@ def delayed_heartbeat_responses() -> tuple[str, ...]:
 
 def frozen_successor() -> tuple[str, ...]:
     """Check that a successor frozen during a handover does not become a second master (E6)."""
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     primary, secondary, _ = history.nodes
     primary.crash()
     history.world.advance(1.5 * failover_s(HEARTBEAT_S))
 
     after_step = secondary.after_step
 
-    def freeze_primary_on_handover(node: SimulatedFakeNode, effects: tuple[Effect, ...]) -> None:
+    def freeze_primary_on_handover(node: SimulatedNodeProcess, effects: tuple[Effect, ...]) -> None:
         after_step(node, effects)
         if any(
             isinstance(effect, JournalLine) and effect.name == "handed_over" for effect in effects
@@ -625,7 +628,7 @@ def _restart_after_vote(after_step: StepCallback) -> StepCallback:
     """Wrap a step callback so that the node restarts once, right after voting for the primary."""
     voted: list[Effect] = []
 
-    def restart_on_first_vote(node: SimulatedFakeNode, effects: tuple[Effect, ...]) -> None:
+    def restart_on_first_vote(node: SimulatedNodeProcess, effects: tuple[Effect, ...]) -> None:
         after_step(node, effects)
         votes = [
             effect

@@ -8,14 +8,14 @@ from functools import partial
 from palclient.errors import PalError
 from tests.simulation.engine.clients import SimulatedClient
 from tests.simulation.engine.history import FEATURE
-from tests.simulation.fake_triad.history import FakeTriadHistory
-from tests.simulation.fake_triad.profiles import PROFILES, FakeTriadProfile
+from tests.simulation.fake_triad.history import FakeTriadSimulation
+from tests.simulation.fake_triad.profiles import PROFILES, FakeTriadFaultProfile
 
 
-class ScriptedHistory(FakeTriadHistory):
+class ScriptedTriadSimulation(FakeTriadSimulation):
     """A running triad without random faults, whose clients only act when a scenario says so."""
 
-    def __init__(self, seed: int = 1, profile: FakeTriadProfile = PROFILES["mixed"]) -> None:
+    def __init__(self, seed: int = 1, profile: FakeTriadFaultProfile = PROFILES["mixed"]) -> None:
         faultless = replace(
             profile, faults=0, loss_rate=0.0, duplicate_rate=0.0, slow_rate=0.0, drift=0.0
         )
@@ -43,14 +43,14 @@ class ScriptedHistory(FakeTriadHistory):
         return lease_id, errors
 
 
-def partition_candidates(history: ScriptedHistory, seconds: float) -> None:
+def partition_candidates(history: ScriptedTriadSimulation, seconds: float) -> None:
     """Cut the link between the primary and secondary, allow lease losses, and advance time."""
     history.world.network.cut_links |= {("primary", "secondary"), ("secondary", "primary")}
     history.checks.allow_lease_loss()
     history.world.advance(seconds)
 
 
-def send_steady_checkouts(history: ScriptedHistory, seconds: float) -> None:
+def send_steady_checkouts(history: ScriptedTriadSimulation, seconds: float) -> None:
     """Start four checkouts a second, each from the next client, so that a master has requests."""
     for number in range(int(4 * seconds)):
         client = history.clients[number % len(history.clients)]
@@ -63,7 +63,7 @@ def send_steady_checkouts(history: ScriptedHistory, seconds: float) -> None:
     history.world.advance(seconds)
 
 
-def failed_checks(history: ScriptedHistory) -> tuple[str, ...]:
+def failed_checks(history: ScriptedTriadSimulation) -> tuple[str, ...]:
     """Return the names of the checkers that failed."""
     return tuple(sorted({violation.checker for violation in history.checks.violations}))
 

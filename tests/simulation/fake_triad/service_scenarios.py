@@ -18,9 +18,9 @@ from tests.simulation.engine.clients import SimulatedClient
 from tests.simulation.engine.history import FEATURE
 from tests.simulation.engine.nodes import seats_by_checkout
 from tests.simulation.fake_triad.history import HEARTBEAT_S
-from tests.simulation.fake_triad.nodes import SimulatedFakeNode
+from tests.simulation.fake_triad.nodes import SimulatedNodeProcess
 from tests.simulation.fake_triad.scripted_history import (
-    ScriptedHistory,
+    ScriptedTriadSimulation,
     failed_checks,
     ignore_result,
 )
@@ -42,7 +42,7 @@ def _fail_over_with_queue(crash_delay_s: float) -> tuple[str, ...]:
 
     The last client reuses the queue slot of one that gave up. Return the failed checks.
     """
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     holder, first, leaver, second, third = history.clients
     lease_id, _ = history.checkout(holder, count=history.profile.seats, timeout_s=0.5)
 
@@ -90,7 +90,7 @@ def _fail_over_with_queue(crash_delay_s: float) -> tuple[str, ...]:
 
 
 def _join_queue(
-    history: ScriptedHistory,
+    history: ScriptedTriadSimulation,
     client: SimulatedClient,
     wait_s: float,
     served: list[str],
@@ -115,7 +115,7 @@ def partitioned_master() -> tuple[str, ...]:
 
     Clients that it finally refuses must cancel their requests, so that no seat leaks.
     """
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     holder, requester, waiter, impatient = history.clients[:4]
     lease_id, _ = history.checkout(holder, timeout_s=0.5)
 
@@ -157,7 +157,7 @@ def partitioned_master() -> tuple[str, ...]:
 
 def lost_grant_and_checkins() -> tuple[str, ...]:
     """Check that a lost grant response and lost check-ins free their seats well before the TTL."""
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     requester, second, third = history.clients[:3]
     node_names = {node.name for node in history.nodes}
     ids = [history.checkout(second, timeout_s=0.5)[0]]
@@ -191,7 +191,7 @@ def lost_grant_and_checkins() -> tuple[str, ...]:
 
 def queued_client_times_out() -> tuple[str, ...]:
     """Check that a queued client that times out cancels its position before that expires."""
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     holder, waiter = history.clients[:2]
     history.checkout(holder, count=history.profile.seats, timeout_s=0.5)
 
@@ -212,7 +212,7 @@ def queued_client_times_out() -> tuple[str, ...]:
 
 def partitioned_holder() -> tuple[str, ...]:
     """Check that a partitioned client's seats are freed when its lease expires, not before."""
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     holder = history.clients[0]
     history.checkout(holder, count=history.profile.seats, timeout_s=0.5)
     return _partition_holder_and_compete(history)
@@ -220,7 +220,7 @@ def partitioned_holder() -> tuple[str, ...]:
 
 def retried_checkout() -> tuple[str, ...]:
     """Check that a retried checkout also restarts the lease's TTL on the master (G1, G3)."""
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     holder = history.clients[0]
     history.checks.allow_lease_loss()
     history.world.network.cut_links |= {(node.name, holder.name) for node in history.nodes}
@@ -242,7 +242,7 @@ def renewal_before_handover() -> tuple[str, ...]:
 
     It may have received the seat table before that renewal, so it cannot know about it.
     """
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     primary, secondary, _ = history.nodes
     primary.crash()
     history.world.advance(FAILOVER_WAIT_S)
@@ -257,7 +257,7 @@ def renewal_before_handover() -> tuple[str, ...]:
     return _partition_holder_and_compete(history)
 
 
-def _partition_holder_and_compete(history: ScriptedHistory) -> tuple[str, ...]:
+def _partition_holder_and_compete(history: ScriptedTriadSimulation) -> tuple[str, ...]:
     """Partition the first client, and let the others request its seats until one succeeds.
 
     Return the failed checks, such as an over-issue if the seats were freed too early.
@@ -285,7 +285,7 @@ def _partition_holder_and_compete(history: ScriptedHistory) -> tuple[str, ...]:
 
 def killed_holder() -> tuple[str, ...]:
     """Check that both seats of a killed client, which it renewed in one batch, expire in time."""
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     client, newcomer = history.clients[:2]
     for _ in range(history.profile.seats):
         client.checkout(FEATURE, count=1, timeout_s=0.5, wait_s=0.0, on_done=ignore_result)
@@ -303,7 +303,7 @@ def killed_holder() -> tuple[str, ...]:
 
 def delayed_duplicate_checkout() -> tuple[str, ...]:
     """Check that the next two masters reject a delayed checkout whose ID was checked in (G3)."""
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     client = history.clients[0]
     lease_id, _ = history.checkout(client, timeout_s=0.5)
 
@@ -333,7 +333,7 @@ def delayed_duplicate_checkout() -> tuple[str, ...]:
 
 def reclaim_after_expiry() -> tuple[str, ...]:
     """Check that a lease that expired during a partition is reclaimed under the same ID."""
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     client = history.clients[0]
     lease_id, _ = history.checkout(client, timeout_s=0.5)
 
@@ -357,7 +357,7 @@ def disconnected_long_poll() -> tuple[str, ...]:
     The old master freezes briefly, so the client also sends its checkout to the standbys. It closes
     those connections when the old master denies the checkout.
     """
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     primary = history.nodes[0]
     holder, requester = history.clients[:2]
     lease_id, _ = history.checkout(holder, count=history.profile.seats, timeout_s=0.5)
@@ -384,7 +384,7 @@ def disconnected_long_poll() -> tuple[str, ...]:
 
 def all_nodes_crash() -> tuple[str, ...]:
     """Check that a lease survives two simultaneous crashes of all nodes (E7)."""
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     client = history.clients[0]
     lease_id, errors = history.checkout(client, count=history.profile.seats, timeout_s=0.5)
     for _ in range(2):
@@ -408,7 +408,7 @@ def fencing_tokens_after_data_loss() -> tuple[str, ...]:
 
     One node is killed, and the other loses its unflushed records in a power cut.
     """
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     primary, secondary, tertiary = history.nodes
     for node in history.nodes:
         node.disk.fsync = False
@@ -426,7 +426,7 @@ def fencing_tokens_after_data_loss() -> tuple[str, ...]:
     return failed_checks(history) if errors == [None] else ("liveness: nobody serves",)
 
 
-def _partition(history: ScriptedHistory, name: str, others: set[str]) -> None:
+def _partition(history: ScriptedTriadSimulation, name: str, others: set[str]) -> None:
     """Cut the links between ``name`` and ``others`` in both directions, and allow lease losses."""
     history.checks.allow_lease_loss()
     history.world.network.cut_links |= {(name, other) for other in others} | {
@@ -434,13 +434,13 @@ def _partition(history: ScriptedHistory, name: str, others: set[str]) -> None:
     }
 
 
-def _find_master(history: ScriptedHistory) -> SimulatedFakeNode:
+def _find_master(history: ScriptedTriadSimulation) -> SimulatedNodeProcess:
     return next(node for node in history.nodes if node.may_serve)
 
 
 def power_cut_after_borrowing() -> tuple[str, ...]:
     """Check that borrowed seats are not granted again after all nodes lose power (B1)."""
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     client, other = history.clients[:2]
     successes: list[bool] = []
     for node in history.nodes:
@@ -468,7 +468,7 @@ def power_cut_after_borrowing() -> tuple[str, ...]:
 
 def borrow_lowwater_after_failover() -> tuple[str, ...]:
     """Check that BORROW_LOWWATER counts a seat that was borrowed from the previous master (B4)."""
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     client, other = history.clients[:2]
     successes: list[bool] = []
     # The pool has two seats, so only one may be borrowed.
@@ -502,7 +502,7 @@ def borrow_lowwater_after_failover() -> tuple[str, ...]:
 
 def client_clock_set_back() -> tuple[str, ...]:
     """Check that setting a client's clock back does not extend its borrowed seats (B5)."""
-    history = ScriptedHistory()
+    history = ScriptedTriadSimulation()
     client, other = history.clients[:2]
     successes: list[bool] = []
     for _ in range(history.profile.seats):

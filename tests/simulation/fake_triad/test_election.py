@@ -13,7 +13,7 @@ from palserver.model.roles import Role
 from tests.support.simulated.fake_triad import (
     FAILOVER_S,
     HOLDER,
-    SimulatedFakeTriad,
+    InMemoryTriad,
 )
 from tests.support.truth_table import (
     LINKS,
@@ -39,12 +39,12 @@ def start_staggered(
     cut_links: frozenset[Link],
     *,
     primary_is_master: bool,
-) -> tuple[SimulatedFakeTriad, Role | None]:
+) -> tuple[InMemoryTriad, Role | None]:
     """Start the nodes of a new triad one after the other, with time for an election between them.
 
     Return the triad and the master from before the last start.
     """
-    triad = SimulatedFakeTriad(primary_is_master=primary_is_master)
+    triad = InMemoryTriad(primary_is_master=primary_is_master)
     for link in cut_links:
         triad.cut_link(*link)
     current_master = None
@@ -86,7 +86,7 @@ def test_expected_master_is_elected_after_simultaneous_start(
     running: frozenset[Role], cut_links: frozenset[Link], *, primary_is_master: bool
 ) -> None:
     """With no previous master, the primary wins if it can reach another node (T3, T8)."""
-    triad = SimulatedFakeTriad(primary_is_master=primary_is_master)
+    triad = InMemoryTriad(primary_is_master=primary_is_master)
     for link in cut_links:
         triad.cut_link(*link)
     triad.start(*(role for role in Role if role in running))

@@ -10,7 +10,7 @@ from io import StringIO
 
 from tests.simulation.recovery.application import InvariantViolation
 from tests.simulation.recovery.runner import check_random_history
-from tests.simulation.recovery.simulated_backend import SimulatedBackend
+from tests.simulation.recovery.simulated_backend import SimulatedServerBackend
 
 
 def main():
@@ -24,12 +24,12 @@ def main():
     parser.add_argument("--real", action="store_true", help="with processes and sockets")
     parser.add_argument("--log", action="store_true", help="show the logs of client and servers")
     args = parser.parse_args()
-    backend_class = SimulatedBackend
+    backend_class = SimulatedServerBackend
     failure_counts = Counter()
     if args.real:
-        from tests.simulation.recovery.process_backend import ProcessBackend
+        from tests.simulation.recovery.process_backend import SubprocessServerBackend
 
-        backend_class = ProcessBackend
+        backend_class = SubprocessServerBackend
     logger = logging.getLogger("palclient")
     logger.addHandler(logging.StreamHandler(sys.stdout) if args.log else logging.NullHandler())
     logger.setLevel(logging.DEBUG if args.log else logging.WARNING)

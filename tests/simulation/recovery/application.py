@@ -95,7 +95,7 @@ def _has_tls(arguments):
         return False
 
 
-class RunningApplication:
+class ClientApplicationDriver:
     """An application with clients, leases and dialogs, whose methods are history steps.
 
     Calls may fail while the site changes. Only `check_recovery` requires them to succeed.

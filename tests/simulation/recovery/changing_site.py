@@ -1,6 +1,6 @@
 """A customer site whose settings, servers and network change. Its methods are history steps.
 
-The files, licenses and certificates are real. A backend, `SimulatedBackend` or `ProcessBackend`,
+The files, licenses and certificates are real. A backend, `SimulatedServerBackend` or `SubprocessServerBackend`,
 runs the servers and the network. Initially, server 1 has the address 127.0.0.12 and the name
 lic1-0.
 """
@@ -96,7 +96,7 @@ class ServerMachine:
     is_running: bool = False
 
 
-class ChangingSite:
+class ReconfigurableDeployment:
     """A site's servers, DNS and client settings. Initially no server runs, and no INI file exists.
 
     Attributes:

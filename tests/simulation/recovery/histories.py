@@ -1,7 +1,7 @@
 """Generate the history of a seed, and shrink a history that fails.
 
-A history is a list of steps. A step is a tuple: the name of a method of `ChangingSite` or of
-`RunningApplication`, and its arguments. Steps are valid in any order, so any can be omitted.
+A history is a list of steps. A step is a tuple: the name of a method of `ReconfigurableDeployment` or of
+`ClientApplicationDriver`, and its arguments. Steps are valid in any order, so any can be omitted.
 """
 
 from random import Random
@@ -15,7 +15,7 @@ OPTIONS_REQUIRING_KEYS = {"trial", "local"}
 
 def generate_history(seed):
     """Return a seed's steps: set up a site, start clients, change the site, and check recovery."""
-    generator = _StepGenerator(Random(seed))
+    generator = RandomScenarioGenerator(Random(seed))
     rng = generator.rng
     steps = []
     if rng.random() < 0.4:
@@ -49,7 +49,7 @@ def generate_history(seed):
 
 def generate_dialog_history(seed):
     """Return a history in which a fault keeps the license dialog open while the site changes."""
-    generator = _StepGenerator(Random(seed))
+    generator = RandomScenarioGenerator(Random(seed))
     choice = generator.rng.choice
     ini_faults = [
         ("break_ini", rank, choice(["deleted", "empty", "invalid"])) for rank in ("top", "named")
@@ -69,7 +69,7 @@ def generate_dialog_history(seed):
     return [*steps, ("repair", generator.server), ("check_recovery", seed)]
 
 
-class _StepGenerator:
+class RandomScenarioGenerator:
     """Generates random steps, mostly for ``server``, to which the site was last redirected."""
 
     def __init__(self, rng):

@@ -34,8 +34,8 @@ TLS_HANDSHAKE = b"\x16"
 MAX_ITERATIONS = 100_000
 
 
-class ProcessBackend:
-    """Runs the servers of a `ChangingSite` as processes, on the real clock."""
+class SubprocessServerBackend:
+    """Runs the servers of a `ReconfigurableDeployment` as processes, on the real clock."""
 
     ttl_s = 4.0
     step_timeout_s = 1.0
@@ -86,7 +86,7 @@ class ProcessBackend:
         return time.time()
 
     def attach(self, site):
-        """Serve this `ChangingSite`."""
+        """Serve this `ReconfigurableDeployment`."""
         self._site = site
 
     def scale_duration(self, seconds):
@@ -219,7 +219,10 @@ class ProcessBackend:
 def _forward(target, request):
     """Forward a proxied request, and return the response, or a 504 if there is none."""
     response = b""
-    with suppress(OSError), socket.create_connection(target, ProcessBackend.ttl_s) as upstream:
+    with (
+        suppress(OSError),
+        socket.create_connection(target, SubprocessServerBackend.ttl_s) as upstream,
+    ):
         upstream.sendall(request)
         while data := upstream.recv(65536):
             if complete_request_length(response := response + data):

@@ -6,21 +6,23 @@ from pathlib import Path
 
 import pytest
 
-from tests.simulation.recovery.application import InvariantViolation, RunningApplication
-from tests.simulation.recovery.changing_site import ChangingSite
+from tests.simulation.recovery.application import ClientApplicationDriver, InvariantViolation
+from tests.simulation.recovery.changing_site import ReconfigurableDeployment
 from tests.simulation.recovery.histories import generate_history, shrink
-from tests.simulation.recovery.simulated_backend import SimulatedBackend
+from tests.simulation.recovery.simulated_backend import SimulatedServerBackend
 
 
 @contextmanager
-def open_application(backend_class=SimulatedBackend, seed=0):
+def open_application(backend_class=SimulatedServerBackend, seed=0):
     """Yield an application without clients, at a site where no server is running yet."""
     with (
         tempfile.TemporaryDirectory(prefix="oracle-") as directory,
         pytest.MonkeyPatch.context() as patch,
         backend_class(Path(directory), patch.setattr, seed) as backend,
         closing(
-            RunningApplication(ChangingSite(backend, Path(directory), patch.setattr), patch.setattr)
+            ClientApplicationDriver(
+                ReconfigurableDeployment(backend, Path(directory), patch.setattr), patch.setattr
+            )
         ) as app,
     ):
         yield app
@@ -35,7 +37,7 @@ def run_steps(app, steps):
             raise app.backend.violations[0]
 
 
-def find_violation(steps, backend_class=SimulatedBackend, seed=0):
+def find_violation(steps, backend_class=SimulatedServerBackend, seed=0):
     """Run a history, and return its violation or None. Unexpected errors count as violations."""
     try:
         with open_application(backend_class, seed) as app:
@@ -50,7 +52,7 @@ def find_violation(steps, backend_class=SimulatedBackend, seed=0):
 
 
 def check_random_history(
-    seed, backend_class=SimulatedBackend, *, shrinks=True, generate=generate_history
+    seed, backend_class=SimulatedServerBackend, *, shrinks=True, generate=generate_history
 ):
     """Run a seed's history. Raise any violation, with the shrunk history in a note."""
     steps = backend_class.adapt_history(generate(seed))

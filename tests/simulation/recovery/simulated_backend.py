@@ -42,8 +42,8 @@ class NoResponse(BaseException):
     """Leaves a request without a response, so that it times out."""
 
 
-class SimulatedBackend(ClientSimulation):
-    """Runs the servers and network of a `ChangingSite` in this thread, on a virtual clock."""
+class SimulatedServerBackend(ClientSimulation):
+    """Runs the servers and network of a `ReconfigurableDeployment` in this thread, on a virtual clock."""
 
     port = 27000
     step_timeout_s = 2.0
@@ -111,7 +111,7 @@ class SimulatedBackend(ClientSimulation):
         return steps
 
     def attach(self, site):
-        """Serve this `ChangingSite`."""
+        """Serve this `ReconfigurableDeployment`."""
         self.site = site
 
     def scale_duration(self, seconds):

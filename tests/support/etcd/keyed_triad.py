@@ -18,7 +18,7 @@ from tests.support.processes.children import wait_until
 PUBLISHER_KEY = PublisherKey.generate()
 
 
-class ServerKeyTriad(ManagedEtcdTriad):
+class KeyAuthenticatedTriad(ManagedEtcdTriad):
     """A triad whose etcd members authenticate each other with the server keys in the license.
 
     All servers share a host ID, so each settings file sets the role and the etcd port explicitly.

@@ -6,7 +6,7 @@ from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.processes.children import wait_until
 
 
-class TriadMigration:
+class StandaloneToTriadMigration:
     """Runs one of a triad's servers standalone, and later joins it to the other two."""
 
     def __init__(self, triad, line=0):

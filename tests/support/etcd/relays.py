@@ -8,7 +8,7 @@ from contextlib import suppress
 HOST = "127.0.0.1"
 
 
-class RelayNetwork:
+class FaultInjectingTcpProxy:
     """Forwards connections between named endpoints.
 
     Traffic from or to a name in ``isolated`` stalls, but its connections stay open. ``delay_s``

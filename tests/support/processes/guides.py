@@ -28,7 +28,7 @@ EVALUATION_BLOCK_COUNT = 3
 """The number of code blocks in run-a-server.md before "Install the server"."""
 
 
-class GuideRunner:
+class DocumentedCommandRunner:
     """Runs a guide's commands, replacing only the host names, ports and root directory.
 
     Installation commands are skipped, because ``bin_dir`` already contains the programs. A systemd

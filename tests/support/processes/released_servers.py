@@ -55,7 +55,7 @@ def set_password(node):
     assert result.returncode == 0, result.stderr
 
 
-class VersionedServer(TriadServer):
+class ReleasedServerProcess(TriadServer):
     """A single server that runs the version in ``source`` with `FEATURES`. Call `start` first."""
 
     def __init__(self, directory, source, *flags, clock_offset_s=0.0):

@@ -70,7 +70,7 @@ class SimulatedProcess:
     may_be_idle: bool = False
 
 
-class SimulatedExchange:
+class SimulatedHttpRequest:
     """An HTTP request in progress. It times out unless `respond` or `fail` is called."""
 
     def __init__(self, pending_request, now):
@@ -123,7 +123,7 @@ class SimulatedTransport:
         """Queue a request for its server, or fail it if no connection is possible."""
         simulation = self._simulation
         computer = self._computer
-        exchange = SimulatedExchange(pending_request, simulation.now)
+        exchange = SimulatedHttpRequest(pending_request, simulation.now)
         fault = computer.network_fault if simulation.now < computer.network_fault_until else ""
         server = simulation.servers_by_host.get(pending_request.endpoint.host)
         arrives_at = simulation.now + LATENCY_S

@@ -85,7 +85,7 @@ def _write_log(host: SimulatedHost, effect: LogEntry | OpenLog) -> None:
     host.disk = replace(host.disk, records=records, lineage=host.log.lineage)
 
 
-class SimulatedFakeTriad:
+class InMemoryTriad:
     """Three hosts and their network, by default with two seats of feature RISK.
 
     ``now`` is the virtual time in seconds; each host's clock runs at its ``clock_rate``. Every

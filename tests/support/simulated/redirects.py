@@ -13,7 +13,7 @@ from tests.support.simulated.clients import (
     TTL_S,
     ClientSimulation,
     SimulatedComputer,
-    SimulatedExchange,
+    SimulatedHttpRequest,
     SimulatedProcess,
 )
 from tests.support.simulated.migration import SimulatedAdministrator
@@ -92,7 +92,7 @@ def scenario(tmp_path, monkeypatch):
 
 def drop_checkout_responses(monkeypatch, host):
     """Drop the host's responses to checkouts. Return a list that collects the time of each drop."""
-    original_respond = SimulatedExchange.respond
+    original_respond = SimulatedHttpRequest.respond
     drop_times = []
 
     def respond_or_drop(exchange, at, reply):
@@ -101,5 +101,5 @@ def drop_checkout_responses(monkeypatch, host):
         else:
             original_respond(exchange, at, reply)
 
-    monkeypatch.setattr(SimulatedExchange, "respond", respond_or_drop)
+    monkeypatch.setattr(SimulatedHttpRequest, "respond", respond_or_drop)
     return drop_times

@@ -22,10 +22,10 @@ from tests.support.simulated.scripted_triad import (
 )
 
 # Lets a fixture check every renewer that a test created.
-CREATED_RENEWERS: list[SimulatedRenewer] = []
+CREATED_RENEWERS: list[SimulatedLeaseRenewer] = []
 
 
-class SimulatedRenewer:
+class SimulatedLeaseRenewer:
     """Runs the flows of the client's renewal thread against a `ScriptedTriad`, without a thread.
 
     The client already knows the master. Times are in seconds since the start.

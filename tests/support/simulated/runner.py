@@ -2,9 +2,9 @@
 
 Each server is a function ``node(request, now)`` that returns a `ScriptedResponse`, a
 `ScriptedFailure` or `NO_RESPONSE`. In the last case the request times out, unless
-`VirtualFlowRunner.complete_request` completes it first.
+`VirtualTimeScheduler.complete_request` completes it first.
 
-    runner = VirtualFlowRunner([scripted_node(CONNECTION_REFUSED), secondary, tertiary])
+    runner = VirtualTimeScheduler([scripted_node(CONNECTION_REFUSED), secondary, tertiary])
     result = runner.run(checkout_flow)
 """
 
@@ -88,7 +88,7 @@ class LoggedRequest:
     request: PendingRequest
 
 
-class VirtualFlowRunner:
+class VirtualTimeScheduler:
     """Drives flows against scripted nodes, moving the clock straight to the next event."""
 
     def __init__(self, nodes: Sequence[NodeHandler], *, now: float = 1000.0) -> None:

@@ -31,7 +31,7 @@ from tests.support.simulated.runner import (
     ScriptedFailure,
     ScriptedOutcome,
     ScriptedResponse,
-    VirtualFlowRunner,
+    VirtualTimeScheduler,
 )
 
 CLUSTER_ID = "9f1c"
@@ -356,7 +356,7 @@ class ScriptedTriad:
         ][: len(servername.endpoints)]
         self.listening_ports: list[int | None] = [None] * len(self.behaviors)
         self.wrong_port_outcome: ScriptedFailure | None = CONNECTION_REFUSED
-        self.runner = VirtualFlowRunner(
+        self.runner = VirtualTimeScheduler(
             [self._make_node(index) for index in range(len(self.behaviors))]
         )
         self.started_at = self.runner.now

@@ -20,7 +20,7 @@ from palclient.platforms.clock import monotonic
 from palserver.model.timing import failover_s
 from tests.system.chaos.checkers import Violation, find_violations
 from tests.system.chaos.client_process import ClientProcess, StuckError, start_client_process
-from tests.system.chaos.episodes import DOUBLE_FAULT_KINDS, WAIT_TIMEOUT_S, EpisodeContext, T
+from tests.system.chaos.episodes import DOUBLE_FAULT_KINDS, WAIT_TIMEOUT_S, FaultInjectionContext, T
 from tests.system.chaos.history import CheckoutRecord, parse_checkouts
 from tests.system.chaos.linearizability import NEVER
 from tests.system.chaos.load_profiles import FEATURES, HEARTBEAT_S, WIDE
@@ -83,7 +83,7 @@ class ChaosController(Generic[T]):
         seed: int,
         directory: Path,
         triad: T,
-        kinds: Mapping[str, Callable[[EpisodeContext[T]], None]],
+        kinds: Mapping[str, Callable[[FaultInjectionContext[T]], None]],
         *,
         client_kinds: Sequence[str] = CLIENT_KINDS,
         clients_per_process: int = 1,
@@ -158,7 +158,7 @@ class ChaosController(Generic[T]):
         A timeout is reported as a "stuck" violation, after which the caller should stop.
         """
         result = EpisodeResult(number=number, kind=kind)
-        episode = EpisodeContext(
+        episode = FaultInjectionContext(
             self._triad, self._clients, random.Random(f"{self._seed} {number}"), self._election_s
         )
         try:
@@ -171,7 +171,7 @@ class ChaosController(Generic[T]):
         self._prepare_next_episode()
         return result
 
-    def _inject_and_heal(self, episode: EpisodeContext[T], kind: str) -> None:
+    def _inject_and_heal(self, episode: FaultInjectionContext[T], kind: str) -> None:
         """Start the clients' checkout loops, inject the fault, and restore the triad.
 
         Waiting for check-ins before and after the fault ensures that every history covers both
@@ -191,7 +191,7 @@ class ChaosController(Generic[T]):
         self._wait_for_checkins(episode)
         episode.sleep_between(0.2, 0.4)
 
-    def _wait_for_checkins(self, episode: EpisodeContext[T]) -> None:
+    def _wait_for_checkins(self, episode: FaultInjectionContext[T]) -> None:
         """Block until every running client has checked in at least one more seat."""
         initial_counts = {
             client.name: client.count_checkins()
@@ -228,7 +228,7 @@ class ChaosController(Generic[T]):
 
     # --- checks -----------------------------------------------------------------------------------
 
-    def _check_histories(self, result: EpisodeResult, episode: EpisodeContext[T]) -> None:
+    def _check_histories(self, result: EpisodeResult, episode: FaultInjectionContext[T]) -> None:
         """Check what the clients logged, and add the counts and violations to ``result``."""
         checkouts: list[CheckoutRecord] = []
         elected_at = self._find_election_time(episode.fault_at)

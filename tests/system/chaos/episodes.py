@@ -110,7 +110,7 @@ T = TypeVar("T", bound=TriadProtocol)
 
 
 @dataclass(slots=True)
-class EpisodeContext(Generic[T]):
+class FaultInjectionContext(Generic[T]):
     """The state and helpers that are passed to an episode's fault function."""
 
     triad: T
@@ -167,16 +167,16 @@ class EpisodeContext(Generic[T]):
         return self.rng.choice(self.clients)
 
 
-FakeTriadContext = EpisodeContext[FakeTriad]
+FakeTriadContext = FaultInjectionContext[FakeTriad]
 
 
-def kill(episode: EpisodeContext[T]) -> None:
+def kill(episode: FaultInjectionContext[T]) -> None:
     """Kill the master."""
     episode.inject(episode.triad.primary.kill)
     episode.wait_for_election()
 
 
-def freeze(episode: EpisodeContext[T]) -> None:
+def freeze(episode: FaultInjectionContext[T]) -> None:
     """Freeze the master for longer than the lease TTL, then resume it."""
     episode.inject(episode.triad.primary.pause)
     episode.sleep_between(1.1 * episode.triad.ttl_s, 1.6 * episode.triad.ttl_s)

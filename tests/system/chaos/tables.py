@@ -28,7 +28,7 @@ TABLE_FOOTER = (
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SummaryRow:
+class FaultStatisticsRow:
     """The results of all episodes of one kind. The field names are the keys of the JSON output.
 
     ``beyond_*`` is the time that clients took to get a seat after the election. None means that
@@ -63,7 +63,7 @@ class SummaryRow:
         )
 
 
-def summarize_by_kind(results: Sequence[EpisodeResult]) -> Iterator[SummaryRow]:
+def summarize_by_kind(results: Sequence[EpisodeResult]) -> Iterator[FaultStatisticsRow]:
     """Yield a summary row for each kind of episode that was run."""
     for kind in KINDS:
         matching = [result for result in results if result.kind == kind]
@@ -71,12 +71,12 @@ def summarize_by_kind(results: Sequence[EpisodeResult]) -> Iterator[SummaryRow]:
             yield _summarize(kind, matching)
 
 
-def _summarize(kind: str, results: Sequence[EpisodeResult]) -> SummaryRow:
+def _summarize(kind: str, results: Sequence[EpisodeResult]) -> FaultStatisticsRow:
     """Aggregate episodes of one kind. ``beyond_*`` are the clients' delays after the election."""
     elections = [result.election_s for result in results if result.election_s is not None]
     delays = sorted(delay for result in results for delay in result.client_delays_s)
     requests = [count for result in results for count in result.request_counts]
-    return SummaryRow(
+    return FaultStatisticsRow(
         kind=kind,
         episodes=len(results),
         election_s=statistics.median(elections) if elections else None,

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from palclient.core.lease_timing import attempt_timeout_s, renewal_due_at, valid_until
-from tests.system.chaos.episodes import MAX_RESPONSE_BYTES, EpisodeContext, drip, slow
+from tests.system.chaos.episodes import MAX_RESPONSE_BYTES, FaultInjectionContext, drip, slow
 
 RESPONSE_TIME_S = {
     drip: lambda interval_s: interval_s * MAX_RESPONSE_BYTES,
@@ -18,11 +18,11 @@ RESPONSE_TIME_S = {
 @pytest.mark.parametrize("fault", RESPONSE_TIME_S)
 def test_injected_delay_leaves_time_for_two_renewals(fault, ttl_s, monkeypatch):
     """The delay must time out a first attempt, yet not cost a correct client its lease."""
-    monkeypatch.setattr(EpisodeContext, "wait_for_election", Mock())
+    monkeypatch.setattr(FaultInjectionContext, "wait_for_election", Mock())
     nodes = [Mock(), Mock(), Mock()]
     triad = Mock(nodes=nodes, primary=nodes[0], ttl_s=ttl_s)
     for seed in range(200):
-        fault(EpisodeContext(triad, [], random.Random(seed), election_s=ttl_s / 2.5))
+        fault(FaultInjectionContext(triad, [], random.Random(seed), election_s=ttl_s / 2.5))
 
     # Only delays limited to clients matter: a master that is slow for its peers is replaced.
     calls = getattr(triad.primary, fault.__name__).call_args_list

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.simulation.recovery.process_backend import ProcessBackend
+from tests.simulation.recovery.process_backend import SubprocessServerBackend
 from tests.simulation.recovery.runner import check_random_history, open_application, run_steps
 from tests.support import systems
 
@@ -39,11 +39,11 @@ def test_application_recovers_from_dns_tls_and_proxy_changes():
         ("set_certificate", 0, "b", True),
         ("check_recovery", 2),
     ]
-    with open_application(ProcessBackend) as app:
+    with open_application(SubprocessServerBackend) as app:
         run_steps(app, steps)
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_application_needs_no_restart_after_random_changes(seed):
     """After random server and network changes, it must work as well as a fresh process."""
-    check_random_history(seed, ProcessBackend, shrinks=False)
+    check_random_history(seed, SubprocessServerBackend, shrinks=False)

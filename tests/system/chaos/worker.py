@@ -178,7 +178,7 @@ def handle_commands(
 
     ``go`` starts the checkout loops, and ``rest`` pauses them.
     """
-    children = ForkManager(recorder, run_child)
+    children = ForkSafetyChecker(recorder, run_child)
     report_idle(gate)
     for line in sys.stdin:
         match line.strip():
@@ -213,7 +213,7 @@ def report_idle(gate: PauseGate) -> None:
     sys.stdout.flush()
 
 
-class ForkManager:
+class ForkSafetyChecker:
     """Forks and reaps children, which verify that they cannot use their parent's leases."""
 
     def __init__(self, recorder: HistoryRecorder, run_checkouts: Callable[[], None]) -> None:

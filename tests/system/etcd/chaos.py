@@ -21,13 +21,13 @@ from palclient.issuing import Feature
 from palserver.triad.configuration import DEFAULT_LEASE_S
 from tests.simulation.engine.cli import int_at_least
 from tests.support.etcd.cluster import EtcdCluster
-from tests.support.etcd.keyed_triad import ServerKeyTriad
+from tests.support.etcd.keyed_triad import KeyAuthenticatedTriad
 from tests.support.etcd.managed_triad import (
     running_etcd_pids,
     started_etcd_pids,
     wait_until_healthy,
 )
-from tests.support.etcd.relays import RelayNetwork
+from tests.support.etcd.relays import FaultInjectingTcpProxy
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, PalserverTriad
 from tests.support.processes.children import wait_until
 from tests.system.chaos.__main__ import describe_violations
@@ -59,7 +59,7 @@ sys.exit(main())
 """A broken server: its writes are not fenced, and it keeps serving after its lease expires."""
 
 
-class ChaosTriad(PalserverTriad):
+class ChaosTriadAdapter(PalserverTriad):
     """A real triad with the interface that `ChaosController` expects."""
 
     ttl_s = TTL_S
@@ -140,7 +140,7 @@ class ManagedEtcdCluster:
         wait_until_healthy(self._triad)
 
 
-class ServerKeyChaosTriad(ChaosTriad, ServerKeyTriad):
+class ServerKeyChaosTriad(ChaosTriadAdapter, KeyAuthenticatedTriad):
     """A chaos triad with managed etcd, whose members authenticate with the server keys."""
 
     features = tuple(Feature(name, seats=seats, borrow_hours=720) for name, seats in POOLS.items())
@@ -230,9 +230,9 @@ def run_episodes(directory, seed, kinds, *, is_fenced=True, use_server_keys=Fals
         if use_server_keys:
             triad = ServerKeyChaosTriad(directory, program=program)
         else:
-            relays = stack.enter_context(closing(RelayNetwork()))
+            relays = stack.enter_context(closing(FaultInjectingTcpProxy()))
             etcd = stack.enter_context(EtcdCluster(directory, relays=relays))
-            triad = ChaosTriad(directory, etcd, "--ttl", TTL_S, program=program)
+            triad = ChaosTriadAdapter(directory, etcd, "--ttl", TTL_S, program=program)
         controller = ChaosController(
             seed,
             directory,

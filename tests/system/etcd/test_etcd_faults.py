@@ -15,7 +15,7 @@ from palserver.triad.replication.local_copy import LocalSeatTableCopy
 from palserver.triad.replication.replica import SeatTableReplica
 from palserver.triad.replication.rows import SeatTableCache
 from tests.support.etcd.cluster import EtcdCluster, to_base64
-from tests.support.etcd.relays import RelayNetwork
+from tests.support.etcd.relays import FaultInjectingTcpProxy
 from tests.support.etcd.triad import PalserverTriad, assert_doctor_reports
 from tests.support.processes.children import PythonProcess, wait_until
 from tests.support.processes.servers import new_checkout_id
@@ -32,7 +32,7 @@ def assert_recovers(triad, free_seats):
 def relayed_triad(tmp_path):
     """A triad whose connections to etcd can be partitioned or delayed, not started yet."""
     with (
-        closing(RelayNetwork()) as relays,
+        closing(FaultInjectingTcpProxy()) as relays,
         EtcdCluster(tmp_path, size=1, relays=relays) as etcd,
         PalserverTriad(tmp_path, etcd) as triad,
     ):

@@ -15,7 +15,7 @@ from tests.support.etcd.managed_triad import (
     started_etcd_pids,
     wait_until_healthy,
 )
-from tests.support.etcd.migration import TriadMigration
+from tests.support.etcd.migration import StandaloneToTriadMigration
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.children import wait_until
 from tests.support.processes.servers import run_palserver
@@ -129,7 +129,7 @@ def test_server_reverted_to_snapshot_rejoins_etcd(triad):
 
 
 def test_standalone_server_keeps_grants_when_migrated_to_triad(triad):
-    migration = TriadMigration(triad)
+    migration = StandaloneToTriadMigration(triad)
     migration.run_standalone()
     grant = migration.node.checkout().body
     migration.join_triad()

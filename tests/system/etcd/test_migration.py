@@ -8,7 +8,7 @@ import pytest
 from palclient import Client, ConfigError, LeaseState
 from palclient.redirect import plan_redirect
 from tests.support.etcd.migration import (
-    TriadMigration,
+    StandaloneToTriadMigration,
     wait_for_logged_warning,
 )
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_doctor_reports, assert_grants_preserved
@@ -25,7 +25,7 @@ def assert_waits_for(node, awaited):
 
 
 def test_lease_survives_migration_redirect_and_loss_of_old_server(triad, tmp_path):
-    migration = TriadMigration(triad)
+    migration = StandaloneToTriadMigration(triad)
     ini = tmp_path / "site.ini"
     migration.run_standalone()
     ini.write_text(f"[License]\nSERVERNAME={migration.node.servername}\n")
@@ -48,7 +48,7 @@ def test_lease_survives_migration_redirect_and_loss_of_old_server(triad, tmp_pat
 
 
 def test_grants_survive_migration_to_triad_and_back(triad):
-    migration = TriadMigration(triad)
+    migration = StandaloneToTriadMigration(triad)
     # One checked-out seat and two borrowed seats.
     grants = migration.start_with_grants()
     migration.join_triad()
@@ -75,7 +75,7 @@ def test_grants_survive_migration_to_triad_and_back(triad):
 @pytest.mark.parametrize("line", [0, 2])
 def test_new_servers_wait_for_standalone_server_to_join(triad, line):
     """They keep waiting while it is down, even if only one of them has seen it serving."""
-    migration = TriadMigration(triad, line)
+    migration = StandaloneToTriadMigration(triad, line)
     grants = migration.start_with_grants()
     late_node, early_node = migration.new_nodes
     early_node.restart()
@@ -103,7 +103,7 @@ def test_new_servers_wait_for_standalone_server_to_join(triad, line):
 
 def test_new_servers_wait_for_lost_state_until_restarted(triad):
     """The old server joins without its state. Restarting the new servers abandons its seats."""
-    migration = TriadMigration(triad)
+    migration = StandaloneToTriadMigration(triad)
     migration.start_with_grants()
     for node in migration.new_nodes:
         node.restart()
@@ -118,7 +118,7 @@ def test_new_servers_wait_for_lost_state_until_restarted(triad):
 
 def test_new_servers_wait_for_old_server_with_wrong_etcd_prefix(triad):
     """It no longer runs standalone, but the term in its status shows that it has served before."""
-    migration = TriadMigration(triad)
+    migration = StandaloneToTriadMigration(triad)
     migration.start_with_grants()
     migration.join_triad()
     migration.node.command = [*migration.node.command, "--etcd-prefix", "/mistyped"]
@@ -138,7 +138,7 @@ def test_seats_are_merged_when_old_server_joins_late(triad, tmp_path, monkeypatc
         monkeypatch.setenv(name, str(tmp_path))
 
     # The standalone server grants four of its five seats, and stops.
-    migration = TriadMigration(triad)
+    migration = StandaloneToTriadMigration(triad)
     migration.run_standalone()
     with Client(migration.node.servername, timeout=30) as client:
         client.borrow("F", count=3, for_s=3600)
@@ -185,7 +185,7 @@ def test_history_of_cloned_standalone_server_is_counted_once(triad):
 
     for node in triad.nodes:
         (node.directory / f"{triad.vendor}.opt").write_text("HOST_GROUP lab pc*\n")
-    migration = TriadMigration(triad)
+    migration = StandaloneToTriadMigration(triad)
     for user, clone in zip(("ann", "bob", "ann"), (*migration.new_nodes, None), strict=True):
         migration.run_standalone()
         migration.node.checkin(migration.node.checkout(user=user).body["id"])

@@ -11,7 +11,7 @@ from palclient.issuing import issue_license
 from palserver.model.roles import ROLES
 from tests.support.etcd.keyed_triad import (
     PUBLISHER_KEY,
-    ServerKeyTriad,
+    KeyAuthenticatedTriad,
     wait_for_warning,
 )
 from tests.support.etcd.managed_triad import started_etcd_pids, wait_until_healthy
@@ -26,7 +26,7 @@ pytestmark = needs_linux("several loopback addresses, and /proc")
 @pytest.fixture
 def triad(tmp_path):
     """A triad with five seats of F, not started yet."""
-    with ServerKeyTriad(tmp_path) as triad:
+    with KeyAuthenticatedTriad(tmp_path) as triad:
         yield triad
 
 

@@ -7,7 +7,7 @@ import pytest
 from palserver.model.roles import ROLES
 from palserver.triad.managed_etcd.membership import REBUILD_ADVICE
 from tests.support.etcd.cluster import ETCD
-from tests.support.etcd.keyed_triad import ServerKeyTriad, wait_for_warning
+from tests.support.etcd.keyed_triad import KeyAuthenticatedTriad, wait_for_warning
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.children import wait_until
 from tests.support.systems import needs_linux
@@ -18,7 +18,7 @@ linux_only = needs_linux("several loopback addresses, and /proc")
 @pytest.fixture
 def keyed_triad(tmp_path):
     """A triad with managed etcd and server keys, not started yet."""
-    with ServerKeyTriad(tmp_path) as triad:
+    with KeyAuthenticatedTriad(tmp_path) as triad:
         yield triad
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from palclient import Client, __version__
 from palclient.issuing import Feature
-from tests.support.etcd.keyed_triad import ServerKeyTriad
+from tests.support.etcd.keyed_triad import KeyAuthenticatedTriad
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.children import wait_until
 from tests.support.processes.released_servers import (
@@ -117,7 +117,7 @@ def test_rolling_upgrade_keeps_held_and_borrowed_seats(commit, tmp_path):
 @needs_linux("several loopback addresses, and /proc")
 def test_managed_etcd_triad_keeps_seats_through_upgrade_and_downgrade(tmp_path):
     old_release = release_source(SERVER_RELEASES[-1])
-    with ServerKeyTriad(tmp_path) as triad:
+    with KeyAuthenticatedTriad(tmp_path) as triad:
         triad.features = (Feature("F", seats=20, borrow_hours=720),)
         triad.write_license()
         for node in triad.nodes:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.processes.children import PythonProcess
-from tests.support.processes.guides import GuideRunner, follow_publisher_guide
+from tests.support.processes.guides import DocumentedCommandRunner, follow_publisher_guide
 from tests.support.processes.virtual_screen import require_gui
 from tests.system.gui.programs import DialogDriver
 
@@ -76,7 +76,7 @@ def test_publisher_guide_covers_trial_purchase_subscription_and_server(
 
     monkeypatch.chdir(tmp_path)
     with ExitStack() as stack:
-        guide_runner = GuideRunner(Path(sys.executable).parent, tmp_path, stack)
+        guide_runner = DocumentedCommandRunner(Path(sys.executable).parent, tmp_path, stack)
         guide_runner.run_application = run_application
         follow_publisher_guide(guide_runner)
     assert [kind for kind, _ in license_reports] == ["Trial", "License", "License", "Seat"]

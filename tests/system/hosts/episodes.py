@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from itertools import permutations
 
-from tests.system.chaos.episodes import EpisodeContext, freeze, kill
+from tests.system.chaos.episodes import FaultInjectionContext, freeze, kill
 from tests.system.hosts.machines import SUBNET_PREFIX
-from tests.system.hosts.servers import NamespaceFakeTriad
+from tests.system.hosts.servers import MultiHostFakeTriad
 
 CLIENT = "pc1"
 UNUSED_ADDRESS = f"{SUBNET_PREFIX}200"  # no machine has this address
 FREE_HOST_NUMBERS = range(100, 200)
 
-Episode = EpisodeContext[NamespaceFakeTriad]
+Episode = FaultInjectionContext[MultiHostFakeTriad]
 AddressPair = tuple[str, str]
 
 

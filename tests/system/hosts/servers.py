@@ -99,7 +99,7 @@ class FakeServerProcess:
         self._process.send_signal(signum)
 
 
-class NamespaceFakeTriad:
+class MultiHostFakeTriad:
     """Three servers with the same license, on the first three machines of a network."""
 
     def __init__(

@@ -14,7 +14,7 @@ from tests.system.chaos.controller import ChaosController, EpisodeResult, shuffl
 from tests.system.chaos.load_profiles import FEATURES, HEARTBEAT_S
 from tests.system.hosts.episodes import CLIENT, KINDS
 from tests.system.hosts.machines import create_network, namespace_skip_reason
-from tests.system.hosts.servers import NamespaceFakeTriad
+from tests.system.hosts.servers import MultiHostFakeTriad
 
 EPISODES = 3 * len(KINDS)
 SEED = os.environ.get("SEED") or "1"
@@ -28,7 +28,7 @@ def run_episodes(seed: int, directory: Path) -> list[EpisodeResult]:
     """Run this seed's chaos episodes and return their results. Stop early if one gets stuck."""
     outcomes: list[EpisodeResult] = []
     with create_network("lic1", "lic2", "lic3", CLIENT) as virtual_network:
-        triad = NamespaceFakeTriad(virtual_network, FEATURES, HEARTBEAT_S, directory)
+        triad = MultiHostFakeTriad(virtual_network, FEATURES, HEARTBEAT_S, directory)
         command_prefix = virtual_network.machines[CLIENT].command()
         with ChaosController(
             seed, directory, triad, KINDS, command_prefix=command_prefix

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.processes.children import PythonProcess
 from tests.system.hosts.machines import VirtualNetwork, create_network, namespace_skip_reason
-from tests.system.hosts.servers import NamespaceFakeTriad
+from tests.system.hosts.servers import MultiHostFakeTriad
 
 HEARTBEAT_S = 0.5
 RENEWAL_ATTEMPT_S = 1.0
@@ -69,14 +69,14 @@ print(json.dumps({"valid": valid, "lost": lost, "suspects": len(suspect_since),
 
 
 @pytest.fixture(scope="module")
-def triad(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NamespaceFakeTriad]:
+def triad(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MultiHostFakeTriad]:
     """A running triad in network namespaces, with the client machine pc1."""
     if reason := namespace_skip_reason():
         pytest.skip(reason)
     directory = tmp_path_factory.mktemp("triad")
     with (
         create_network("lic1", "lic2", "lic3", "pc1") as virtual_network,
-        NamespaceFakeTriad(virtual_network, {"F": 100}, HEARTBEAT_S, directory) as triad,
+        MultiHostFakeTriad(virtual_network, {"F": 100}, HEARTBEAT_S, directory) as triad,
     ):
         triad.wait_until_serving(20)
         yield triad
@@ -112,7 +112,7 @@ def drop_large_packets(virtual_network: VirtualNetwork) -> None:
     ],
 )
 def test_client_keeps_seats_when_connections_silently_break(
-    triad: NamespaceFakeTriad,
+    triad: MultiHostFakeTriad,
     fault: Callable[[VirtualNetwork], None],
     seats: int,
     connections: int,

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.system.hosts.machines import create_network, namespace_skip_reason
-from tests.system.hosts.servers import START_TIMEOUT_S, NamespaceFakeTriad
+from tests.system.hosts.servers import START_TIMEOUT_S, MultiHostFakeTriad
 
 pytestmark = [pytest.mark.slow, pytest.mark.real]
 
@@ -18,7 +18,7 @@ def test_failover_works_without_name_resolution(tmp_path: Path) -> None:
         pytest.skip(reason)
     with (
         create_network("dns1", "dns2", "dns3") as virtual_network,
-        NamespaceFakeTriad(virtual_network, {"F": 1}, heartbeat_s=0.2, directory=tmp_path) as triad,
+        MultiHostFakeTriad(virtual_network, {"F": 1}, heartbeat_s=0.2, directory=tmp_path) as triad,
     ):
         master = triad.wait_until_serving(START_TIMEOUT_S)
         for machine in virtual_network.machines.values():

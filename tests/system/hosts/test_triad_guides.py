@@ -51,7 +51,7 @@ def guide_block(text):
     return next(block for block in BLOCKS if block.kind == "sh" and text in block.text)
 
 
-class GuideCommandRunner:
+class HostCommandRunner:
     """Runs commands from the guides on one virtual host, in its own directory."""
 
     def __init__(self, machine, directory, stack):
@@ -148,7 +148,7 @@ def hosts(tmp_path, start_command):
         pytest.skip(reason)
     with create_network(*ORIGINAL_SERVERS, "lic4", "pc1") as virtual_network, ExitStack() as stack:
         hosts = {
-            name: GuideCommandRunner(machine, tmp_path / name, stack)
+            name: HostCommandRunner(machine, tmp_path / name, stack)
             for name, machine in virtual_network.machines.items()
         }
         (ini,) = (block.text for block in BLOCKS if block.kind == "ini")

@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.etcd.cluster import ETCD
 from tests.system.hosts.machines import namespace_skip_reason
-from tests.system.partial_failures.triad import NamespaceTriad
+from tests.system.partial_failures.triad import MultiHostTriad
 
 
 @pytest.fixture
@@ -20,7 +20,7 @@ def triad(tmp_path, ttl_s):
         pytest.skip(reason)
     if not ETCD:
         pytest.skip("needs etcd; run `make etcd`")
-    with NamespaceTriad(tmp_path, ttl_s) as triad:
+    with MultiHostTriad(tmp_path, ttl_s) as triad:
         yield triad
 
 

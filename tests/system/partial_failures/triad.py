@@ -107,7 +107,7 @@ class ServerMachine(RestartableProcess):
         return {}
 
 
-class NamespaceTriad:
+class MultiHostTriad:
     """The machines of a site whose license has PRIMARY_IS_MASTER. Call `start` to run the servers.
 
     Attributes:

@@ -15,7 +15,7 @@ from tests.support.ports import free_ports
 from tests.support.processes.children import ROOT
 from tests.support.processes.console import ConsoleClient
 from tests.support.processes.guides import (
-    GuideRunner,
+    DocumentedCommandRunner,
     follow_and_check_server_guide,
     issue_requested_license,
 )
@@ -76,7 +76,7 @@ def test_bundled_palserver_and_palclient_start(bundle):
 @needs_linux("the commands of the page")
 def test_server_guide_works_with_bundled_executables(bundle, tmp_path):
     with ExitStack() as stack:
-        guide_runner = GuideRunner(bundle, tmp_path, stack)
+        guide_runner = DocumentedCommandRunner(bundle, tmp_path, stack)
         follow_and_check_server_guide(guide_runner)
         assert f"\nExecStart={bundle}/palserver run " in guide_runner.systemd_unit
 

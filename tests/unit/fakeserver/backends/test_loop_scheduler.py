@@ -29,7 +29,7 @@ from fakeserver.backends.loop_scheduler import (
 TIMEOUT_S = 10.0
 
 
-class ScheduledLoopHandle:
+class BackgroundEventLoop:
     """Runs ``main`` in a new event loop on the scheduler, and controls it from the test thread."""
 
     def __init__(self, scheduler: LoopScheduler, main: Coroutine[Any, Any, None]) -> None:
@@ -110,8 +110,8 @@ def test_client_and_server_loops_communicate_on_one_thread() -> None:
 
     with running_scheduler() as scheduler:
         loops = [
-            ScheduledLoopHandle(scheduler, serve()),
-            ScheduledLoopHandle(scheduler, send_request()),
+            BackgroundEventLoop(scheduler, serve()),
+            BackgroundEventLoop(scheduler, send_request()),
         ]
         for loop in loops:
             loop.wait()
@@ -134,11 +134,11 @@ def test_suspended_loop_defers_input_and_callbacks_until_resumed() -> None:
             calls.append(name)
 
     with receiver, sender, running_scheduler() as scheduler:
-        suspended_loop = ScheduledLoopHandle(scheduler, receive_or_sleep("held"))
+        suspended_loop = BackgroundEventLoop(scheduler, receive_or_sleep("held"))
         suspended_loop.suspend()
         sender.send(b"late")
         suspended_loop.scheduled.loop.call_soon_threadsafe(calls.append, "called")
-        running_loop = ScheduledLoopHandle(scheduler, receive_or_sleep("other"))
+        running_loop = BackgroundEventLoop(scheduler, receive_or_sleep("other"))
         running_loop.wait()
         assert calls == ["other"]
 
@@ -203,7 +203,7 @@ def test_busy_loop_suspends_and_resumes_immediately() -> None:
             await asyncio.sleep(0)
 
     with running_scheduler() as scheduler:
-        loop = ScheduledLoopHandle(scheduler, spin_until_resumed())
+        loop = BackgroundEventLoop(scheduler, spin_until_resumed())
         assert started.wait(TIMEOUT_S)
 
         # Block the scheduler, so that it suspends the loop and counts its steps in one batch.
@@ -249,11 +249,11 @@ def test_input_for_suspended_loop_does_not_cause_busy_polling(
         await asyncio.get_running_loop().sock_recv(receiver, 10)
 
     with receiver, sender, running_scheduler() as scheduler:
-        suspended_loop = ScheduledLoopHandle(scheduler, listen())
+        suspended_loop = BackgroundEventLoop(scheduler, listen())
         assert started.wait(TIMEOUT_S)
         suspended_loop.suspend()
         sender.send(b"late")
-        ScheduledLoopHandle(scheduler, asyncio.sleep(0.05)).wait()
+        BackgroundEventLoop(scheduler, asyncio.sleep(0.05)).wait()
         # Busy polling for those 50 ms would take far more calls.
         assert len(select_calls) < 50
 
@@ -270,9 +270,9 @@ def test_exception_is_reported_and_stops_only_its_loop() -> None:
         await asyncio.sleep(0)
 
     with running_scheduler() as scheduler:
-        failed_loop = ScheduledLoopHandle(scheduler, fail())
+        failed_loop = BackgroundEventLoop(scheduler, fail())
         failed_loop.wait()
-        healthy_loop = ScheduledLoopHandle(scheduler, succeed())
+        healthy_loop = BackgroundEventLoop(scheduler, succeed())
         healthy_loop.wait()
     assert isinstance(failed_loop.error, LookupError)
     assert healthy_loop.error is None
@@ -287,7 +287,7 @@ def test_exception_in_callback_is_logged_and_scheduler_continues(
 
     with running_scheduler() as scheduler:
         scheduler.enqueue(lambda: 1 // 0)
-        ScheduledLoopHandle(scheduler, succeed()).wait()
+        BackgroundEventLoop(scheduler, succeed()).wait()
     assert "ZeroDivisionError" in caplog.text
 
 
@@ -363,7 +363,7 @@ def test_callbacks_queued_during_or_after_close_still_run() -> None:
             scheduler.enqueue(lambda: calls.append("as it ends"))
 
     with running_scheduler() as scheduler:
-        ScheduledLoopHandle(scheduler, wait_until_canceled())
+        BackgroundEventLoop(scheduler, wait_until_canceled())
         assert started.wait(TIMEOUT_S)
     assert calls == ["as it ends"]
 
@@ -396,12 +396,12 @@ def test_close_cancels_running_and_suspended_loops() -> None:
 
     with running_scheduler() as scheduler:
         loops = [
-            ScheduledLoopHandle(scheduler, wait_until_canceled("held")),
-            ScheduledLoopHandle(scheduler, wait_until_canceled("free")),
+            BackgroundEventLoop(scheduler, wait_until_canceled("held")),
+            BackgroundEventLoop(scheduler, wait_until_canceled("free")),
         ]
         # Once a later loop has finished, the first two have started.
         started = threading.Event()
-        ScheduledLoopHandle(scheduler, set_event(started)).wait()
+        BackgroundEventLoop(scheduler, set_event(started)).wait()
         loops[0].suspend()
 
     assert sorted(canceled) == ["free", "held"]

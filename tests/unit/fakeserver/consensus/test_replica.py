@@ -29,7 +29,7 @@ from tests.support.simulated.fake_triad import (
     SECONDARY,
     TERTIARY,
     TTL_S,
-    SimulatedFakeTriad,
+    InMemoryTriad,
 )
 
 REPLICATION_S = 0.01
@@ -39,16 +39,16 @@ def make_checkout(checkout_id: str, count: int = 1) -> Checkout:
     return Checkout(id=checkout_id, feature="RISK", version="0", count=count, holder=HOLDER)
 
 
-def start_triad(*, primary_is_master: bool = True) -> SimulatedFakeTriad:
+def start_triad(*, primary_is_master: bool = True) -> InMemoryTriad:
     """Return a triad with three running nodes and the primary as master."""
-    triad = SimulatedFakeTriad(primary_is_master=primary_is_master)
+    triad = InMemoryTriad(primary_is_master=primary_is_master)
     triad.start(*Role)
     assert triad.advance_until_serving(0.1) is PRIMARY
     triad.advance(0.5)
     return triad
 
 
-def held_checkout_ids(triad: SimulatedFakeTriad) -> set[str]:
+def held_checkout_ids(triad: InMemoryTriad) -> set[str]:
     """Return the IDs of the checkouts in the master's usage report."""
     master = triad.master()
     assert master is not None
@@ -285,12 +285,12 @@ def test_node_with_lost_records_votes_normally_after_catching_up() -> None:
 
 
 def test_first_election_is_immediate_only_with_all_three_nodes() -> None:
-    triad = SimulatedFakeTriad()
+    triad = InMemoryTriad()
     triad.start(*Role)
     # This raises unless there is a master within 20 ms.
     triad.advance_until_serving(0.02)
 
-    pair = SimulatedFakeTriad()
+    pair = InMemoryTriad()
     pair.start(PRIMARY, TERTIARY)
     pair.advance_until_serving(FAILOVER_S + 0.05)
     assert pair.now > FAILOVER_S
@@ -298,7 +298,7 @@ def test_first_election_is_immediate_only_with_all_three_nodes() -> None:
 
 def test_wiped_voter_and_new_primary_wait_for_old_master_to_step_down() -> None:
     """Two nodes with empty disks look like a new cluster, but the third may still be master."""
-    triad = SimulatedFakeTriad()
+    triad = InMemoryTriad()
     triad.start(SECONDARY, TERTIARY)
     assert triad.advance_until_serving(1.0) is SECONDARY
     triad.advance(0.1)
@@ -344,7 +344,7 @@ def test_reconnecting_node_does_not_depose_master() -> None:
 @pytest.mark.parametrize("claims_to_lead", [True, False])
 def test_messages_with_implausibly_high_term_are_ignored(*, claims_to_lead: bool) -> None:
     """Persisting the highest possible term would prevent all later elections."""
-    triad = SimulatedFakeTriad()
+    triad = InMemoryTriad()
     triad.start(*Role)
     triad.advance_until_serving(1)
     triad.advance(0.5)
@@ -374,7 +374,7 @@ def test_messages_with_implausibly_high_term_are_ignored(*, claims_to_lead: bool
 
 def test_node_halts_only_if_both_peers_belong_to_other_cluster() -> None:
     """A single peer with another cluster ID may itself be the misconfigured one."""
-    triad = SimulatedFakeTriad()
+    triad = InMemoryTriad()
     triad.start(*Role)
     triad.advance_until_serving(1)
     triad.advance(0.5)
@@ -505,7 +505,7 @@ def test_handover_completes_under_constant_load() -> None:
 @pytest.mark.parametrize("head_start_s", [0.0, 0.02])
 def test_primary_wins_first_election_without_link_to_secondary(head_start_s: float) -> None:
     """The secondary defers even if it starts first, since the tertiary reports a live primary."""
-    triad = SimulatedFakeTriad(primary_is_master=False)
+    triad = InMemoryTriad(primary_is_master=False)
     triad.cut_link(PRIMARY, SECONDARY)
     triad.start(SECONDARY, TERTIARY)
     triad.advance(head_start_s)
@@ -529,7 +529,7 @@ def test_primary_is_elected_after_full_partition_heals() -> None:
 
 def test_late_primary_is_elected_after_its_startup_delay() -> None:
     """The waiting secondary must not retry its election just as the primary becomes eligible."""
-    triad = SimulatedFakeTriad(primary_is_master=False)
+    triad = InMemoryTriad(primary_is_master=False)
     triad.isolate(TERTIARY)
     triad.start(SECONDARY)
     triad.advance(2 * FAILOVER_S)
@@ -542,7 +542,7 @@ def test_late_primary_is_elected_after_its_startup_delay() -> None:
     assert triad.advance_until_serving(1.0) is PRIMARY
 
 
-def debug_log(triad: SimulatedFakeTriad, role: Role) -> list[str]:
+def debug_log(triad: InMemoryTriad, role: Role) -> list[str]:
     return [text for _, writer, text in triad.debug_lines if writer is role]
 
 
@@ -595,7 +595,7 @@ def test_master_paused_beyond_its_lease_logs_nothing_on_resume() -> None:
 
 
 def test_master_logs_each_peer_connection_and_disconnection() -> None:
-    triad = SimulatedFakeTriad()
+    triad = InMemoryTriad()
     triad.start(PRIMARY)
     triad.start(SECONDARY)
     assert triad.advance_until_serving(5.0) is PRIMARY
@@ -643,7 +643,7 @@ def test_redirect_carries_term_of_indirectly_known_master() -> None:
 @pytest.mark.parametrize("interval_s", [1.0, 2.0, 120.0])
 def test_failover_time_follows_license_heartbeat_interval(interval_s: float) -> None:
     """The license's interval sets how many heartbeats may be missed; they stay 0.1 s apart."""
-    triad = SimulatedFakeTriad()
+    triad = InMemoryTriad()
     for host in triad.hosts.values():
         host.config = replace(host.config, heartbeat_interval_s=interval_s)
     triad.start(*Role)

@@ -24,7 +24,7 @@ from palserver.model.seats import (
     SeatGrant,
     SeatRecord,
 )
-from tests.support.simulated.fake_triad import FAILOVER_S, PRIMARY, SECONDARY, SimulatedFakeTriad
+from tests.support.simulated.fake_triad import FAILOVER_S, PRIMARY, SECONDARY, InMemoryTriad
 
 GRANT = SeatGrant(id="a", version="0", count=1, holder_json="{}", ttl_s=1.0, granted_at=0.0)
 HELD_SEAT = SeatRecord(feature="RISK", index=0, version=RecordVersion(1, 2), seq=1, grant=GRANT)
@@ -34,7 +34,7 @@ UNREPLICATED_CHECKIN = replace(HELD_SEAT, version=RecordVersion(1, 4), grant=Non
 
 def make_state(role: Role, records: tuple[Record, ...], *versions: tuple[int, int]) -> DurableState:
     """Return a node's stored state. ``versions`` has the last (term, operation) of each term."""
-    config = SimulatedFakeTriad().hosts[role].config
+    config = InMemoryTriad().hosts[role].config
     lineage = tuple(RecordVersion(*version) for version in versions)
     disk = DiskImage(records=records, lineage=lineage)
     return DurableState(config, disk, failover_s=FAILOVER_S, now=0.0)

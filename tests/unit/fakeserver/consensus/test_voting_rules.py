@@ -23,7 +23,7 @@ from tests.support.simulated.fake_triad import (
     PRIMARY,
     SECONDARY,
     TERTIARY,
-    SimulatedFakeTriad,
+    InMemoryTriad,
 )
 
 READY_VOTER = VoterState(
@@ -96,7 +96,7 @@ def test_secondary_delays_election_while_primary_is_alive() -> None:
 
 def next_election_at(role: Role, *, live_peer: Role) -> float:
     """Return when a node may start an election, given a message from ``live_peer`` at 99.9."""
-    config = SimulatedFakeTriad().hosts[role].config
+    config = InMemoryTriad().hosts[role].config
     durable = DurableState(config, DiskImage(), failover_s=FAILOVER_S, now=90.0)
     election = ElectionManager(role, durable, heartbeat_s=0.1, failover_s=FAILOVER_S)
     detector = create_failure_detector(role, 0.1, FAILOVER_S).with_message(
@@ -194,7 +194,7 @@ def test_master_lease_expires_before_failover_despite_clock_drift() -> None:
 def start_candidacy() -> tuple[ElectionManager, DurableState]:
     """Make the secondary start an election for term 6 at time 100."""
     durable = DurableState(
-        SimulatedFakeTriad().hosts[SECONDARY].config, DiskImage(), failover_s=FAILOVER_S, now=90.0
+        InMemoryTriad().hosts[SECONDARY].config, DiskImage(), failover_s=FAILOVER_S, now=90.0
     )
     election = ElectionManager(SECONDARY, durable, heartbeat_s=0.1, failover_s=FAILOVER_S)
     detector = create_failure_detector(SECONDARY, 0.1, FAILOVER_S)

@@ -8,24 +8,22 @@ from tests.support.simulated.fake_triad import (
     HOLDER,
     PRIMARY,
     TTL_S,
-    SimulatedFakeTriad,
+    InMemoryTriad,
 )
 
 IDS = ("a", "b", "c")
 LARGE_SEAT_COUNT = 2_500
 
 
-def send_checkout(
-    triad: SimulatedFakeTriad, checkout_id: str, count: int = LARGE_SEAT_COUNT
-) -> int:
+def send_checkout(triad: InMemoryTriad, checkout_id: str, count: int = LARGE_SEAT_COUNT) -> int:
     """Request seats from the primary, and return the token for looking up the response."""
     request = Checkout(id=checkout_id, feature="RISK", version="0", count=count, holder=HOLDER)
     return triad.send_request(PRIMARY, request)
 
 
-def start_triad(*ids: str) -> SimulatedFakeTriad:
+def start_triad(*ids: str) -> InMemoryTriad:
     """Start a triad with 10,000 seats, and make a large checkout for each ID."""
-    triad = SimulatedFakeTriad(features={"RISK": 10_000})
+    triad = InMemoryTriad(features={"RISK": 10_000})
     triad.start(*Role)
     triad.advance_until_serving(1.0)
     for checkout_id in ids:

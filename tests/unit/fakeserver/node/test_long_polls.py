@@ -18,7 +18,7 @@ from tests.support.simulated.fake_triad import (
     PRIMARY,
     SECONDARY,
     TERTIARY,
-    SimulatedFakeTriad,
+    InMemoryTriad,
 )
 
 CHECKOUT = Checkout(id="a", feature="RISK", version="0", count=1, holder=HOLDER)
@@ -26,9 +26,9 @@ RENEWAL = Renew(ids=("unknown",))
 NO_MASTER = MasterRedirectInfo(master=None, master_term=0, quorum=True, retry_s=0.1)
 
 
-def triad_with_crashed_primary() -> SimulatedFakeTriad:
+def triad_with_crashed_primary() -> InMemoryTriad:
     """Return a triad whose primary, the master of term 1, has just crashed."""
-    triad = SimulatedFakeTriad()
+    triad = InMemoryTriad()
     triad.start(*PEER_ROLES[PRIMARY], PRIMARY)
     assert triad.advance_until_serving(0.1) is PRIMARY
     triad.advance(0.5)
@@ -36,7 +36,7 @@ def triad_with_crashed_primary() -> SimulatedFakeTriad:
     return triad
 
 
-def problem_type(triad: SimulatedFakeTriad, token: int) -> str:
+def problem_type(triad: InMemoryTriad, token: int) -> str:
     """Return the last part of an error response's type URN, such as "no-quorum"."""
     return str(triad.responses[token].body["type"]).rpartition(":")[2]
 

@@ -52,7 +52,7 @@ from tests.support.simulated.fake_triad import (
     PRIMARY,
     SECONDARY,
     TERTIARY,
-    SimulatedFakeTriad,
+    InMemoryTriad,
     SimulatedHost,
 )
 
@@ -62,7 +62,7 @@ CHECKIN_COUNT = 500
 class PeerMessageRecorder:
     """Records all messages that the nodes of a triad send."""
 
-    def __init__(self, triad: SimulatedFakeTriad) -> None:
+    def __init__(self, triad: InMemoryTriad) -> None:
         self.messages: list[Message] = []
         send_request = triad._send_peer_request
         send_response = triad._send_peer_response
@@ -105,7 +105,7 @@ def make_checkout_id(number: int) -> str:
     return f"00000000-0000-4000-8000-{number:012}"
 
 
-def write_tombstones(triad: SimulatedFakeTriad, first: int, count: int) -> None:
+def write_tombstones(triad: InMemoryTriad, first: int, count: int) -> None:
     """Check in ``count`` IDs, ten per request. Each leaves a tombstone record in the table."""
     master = triad.master()
     assert master is not None
@@ -116,9 +116,9 @@ def write_tombstones(triad: SimulatedFakeTriad, first: int, count: int) -> None:
     triad.advance(0.1)
 
 
-def start_triad(*, primary_is_master: bool = True, chunk_size: int = 500) -> SimulatedFakeTriad:
+def start_triad(*, primary_is_master: bool = True, chunk_size: int = 500) -> InMemoryTriad:
     """Return a triad with three running nodes and the primary as master."""
-    triad = SimulatedFakeTriad(primary_is_master=primary_is_master, ttl_s=1.0)
+    triad = InMemoryTriad(primary_is_master=primary_is_master, ttl_s=1.0)
     for host in triad.hosts.values():
         host.config = replace(host.config, chunk_size=chunk_size)
     triad.start(*Role)
@@ -201,7 +201,7 @@ def test_oversized_operation_is_replicated_in_chunks() -> None:
 
 def test_checkout_of_more_than_10000_seats_is_denied() -> None:
     """All seats of a checkout are written in one operation, which must not delay heartbeats."""
-    triad = SimulatedFakeTriad(features={"RISK": 200_000})
+    triad = InMemoryTriad(features={"RISK": 200_000})
     triad.start(*Role)
     request = Checkout(id="a", feature="RISK", version="0", count=10_001, holder=HOLDER)
     master = triad.advance_until_serving(1.0)
@@ -211,7 +211,7 @@ def test_checkout_of_more_than_10000_seats_is_denied() -> None:
     assert "10000" in str(response.body["detail"])
 
 
-def assert_replicas_consistent(triad: SimulatedFakeTriad) -> None:
+def assert_replicas_consistent(triad: InMemoryTriad) -> None:
     """Check that running nodes with the same last operation have the same records."""
     tables: dict[RecordVersion, set[Record]] = {}
     for role in Role:
@@ -275,7 +275,7 @@ def make_follower(role: Role) -> NodeStateMachine:
     tombstones = (CheckoutTombstone(id="a", version=RecordVersion(1, 2)),)
     ballot = SaveBallot(cluster="c1", term=1, voted_for=PRIMARY, incarnation=1)
     disk = DiskImage(ballot=ballot, records=tombstones, lineage=(RecordVersion(1, 2),))
-    return NodeStateMachine(SimulatedFakeTriad().hosts[role].config, disk, 1000.0)
+    return NodeStateMachine(InMemoryTriad().hosts[role].config, disk, 1000.0)
 
 
 def send_peer_request(node: NodeStateMachine, message: Message, now: float = 1000.0) -> Message:
@@ -394,7 +394,7 @@ def make_append(
 
 def make_primary_voter(role: Role) -> NodeStateMachine:
     """Return a node that has voted for the primary in term 1."""
-    node = NodeStateMachine(SimulatedFakeTriad().hosts[role].config, DiskImage(), 1000.0)
+    node = NodeStateMachine(InMemoryTriad().hosts[role].config, DiskImage(), 1000.0)
     request = VoteRequest(sender=PRIMARY, cluster="c1", term=0, asked_term=1, has_history=False)
     vote = send_peer_request(node, request)
     assert isinstance(vote, VoteResponse)
@@ -468,7 +468,7 @@ def test_voter_rejects_appends_and_heartbeats_from_older_term() -> None:
 
 def test_append_from_sender_with_same_role_is_rejected() -> None:
     """A second node that is configured as the primary must not count towards a quorum."""
-    node = NodeStateMachine(SimulatedFakeTriad().hosts[PRIMARY].config, DiskImage(), 1000.0)
+    node = NodeStateMachine(InMemoryTriad().hosts[PRIMARY].config, DiskImage(), 1000.0)
     # The append is sent in the primary's name.
     assert not send_append(node, make_append(op=1)).accepted
     assert Role(node.config.role) is PRIMARY

@@ -25,7 +25,7 @@ from fakeserver.runtime.storage import NodeStorage, read_cluster_id
 from palserver.model.roles import Role
 from palserver.model.seats import INITIAL_VERSION, RecordVersion, SeatGrant, SeatRecord
 from tests.support.privileges import file_size_limit
-from tests.support.simulated.fake_triad import SimulatedFakeTriad
+from tests.support.simulated.fake_triad import InMemoryTriad
 
 BALLOT = SaveBallot(cluster="c1", term=7, voted_for=Role.SECONDARY, incarnation=3)
 GRANT = SeatGrant(
@@ -420,7 +420,7 @@ def test_records_from_previous_runs_count_towards_compaction(
         previous_run.open_log()
         previous_run.append(AppendRecords(records=(FREE_SEAT,) * record_count, lineage=UP_TO_OP_2))
 
-    config = SimulatedFakeTriad().hosts[Role.PRIMARY].config
+    config = InMemoryTriad().hosts[Role.PRIMARY].config
     state = DurableState(config, load_state(state_dir), failover_s=1.0, now=0.0)
     state.append((), 0.0, up_to=RecordVersion(7, 3))
     assert isinstance(state.effects[-1], CompactLog) == (record_count > COMPACTION_THRESHOLD)

@@ -18,7 +18,7 @@ from palclient.core.lease_table import LeaseRecord
 from palclient.core.protocol import MAX_IDS, RenewReply
 from palclient.events import Lost, Reacquired, Recovered, Suspect
 from palclient.models import LeaseState
-from tests.support.simulated.renewal import CREATED_RENEWERS, SimulatedRenewer
+from tests.support.simulated.renewal import CREATED_RENEWERS, SimulatedLeaseRenewer
 from tests.support.simulated.runner import ScriptedResponse
 from tests.support.simulated.scripted_triad import (
     CLUSTER_ID,
@@ -108,7 +108,7 @@ def high_latency_master(rtt_s: float, *, ttl_s: float) -> NodeBehavior:
 @pytest.mark.parametrize("random, expected", [(0.0, 54.0), (0.5, 57.0), (1.0, 60.0)])
 def test_renewal_interval_is_third_of_ttl_minus_jitter(random: float, expected: float) -> None:
     """The TTL is 180 s, so the interval is 54 to 60 s, depending on the random number."""
-    renewer = SimulatedRenewer(random=random)
+    renewer = SimulatedLeaseRenewer(random=random)
     renewer.add_leases("a")
     renewer.advance_to(400)
     times = [at for at, _ in renewer.requests_of_kind("renewals")]
@@ -120,7 +120,7 @@ def test_renewal_interval_is_third_of_ttl_minus_jitter(random: float, expected: 
 
 def test_renewal_batches_leases_that_are_nearly_due() -> None:
     """A lease is due after 60 s, and may join another lease's renewal after 54 s."""
-    renewer = SimulatedRenewer(random=1.0)
+    renewer = SimulatedLeaseRenewer(random=1.0)
     renewer.add_leases("a")
     renewer.advance_to(5.0)
     renewer.add_leases("b")
@@ -138,7 +138,7 @@ def test_renewal_batches_leases_that_are_nearly_due() -> None:
 
 def test_leases_checked_out_in_sequence_share_renewal_requests() -> None:
     """Separate jitter for each of the 1,000 leases would split every batch."""
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     random = Random(4)
     renewer.leases.random = random.random
     for number in range(1000):
@@ -155,7 +155,7 @@ def test_leases_checked_out_in_sequence_share_renewal_requests() -> None:
 
 
 def test_renewals_are_split_into_batches_of_max_ids() -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     renewer.add_leases(*(f"lease-{number}" for number in range(2500)))
 
     # Renewals are due at 54 s and 108 s.
@@ -171,7 +171,7 @@ def test_renewals_are_split_into_batches_of_max_ids() -> None:
 
 
 def test_new_short_lease_is_renewed_before_older_long_lease() -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     renewer.add_leases("long")
     renewer.advance_to(1.0)
     renewer.add_leases("short", ttl_s=6.0)
@@ -182,7 +182,7 @@ def test_new_short_lease_is_renewed_before_older_long_lease() -> None:
 
 
 def test_validity_counts_from_send_time_of_successful_renewal() -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     record = renewer.add_leases("a")
     renewer.advance_to(50.0)
     renewer.triad.set_behavior("primary", frozen())
@@ -200,7 +200,7 @@ def test_validity_counts_from_send_time_of_successful_renewal() -> None:
 
 def test_renewal_waits_twelfth_of_ttl_before_trying_second_node() -> None:
     """The renewal goes to the master (node 0) at 3.6 s, and to node 1 a second later."""
-    renewer = SimulatedRenewer(ttl_s=12.0)
+    renewer = SimulatedLeaseRenewer(ttl_s=12.0)
     renewer.add_leases("a")
     renewer.triad.set_behavior("primary", frozen())
 
@@ -216,7 +216,7 @@ def test_renewal_waits_twelfth_of_ttl_before_trying_second_node() -> None:
 @pytest.mark.parametrize("latency_s", [0.6, 2.0, 4.9])
 def test_slow_master_gets_one_request_per_renewal(latency_s: float) -> None:
     """If every client of a busy master (node 0) also tried the standbys, the load would triple."""
-    renewer = SimulatedRenewer(ttl_s=120.0)
+    renewer = SimulatedLeaseRenewer(ttl_s=120.0)
     record = renewer.add_leases("a")
     slow_master = master(
         7, lambda *args: replace(respond_with_success(*args), after_s=latency_s), ttl_s=120.0
@@ -229,7 +229,7 @@ def test_slow_master_gets_one_request_per_renewal(latency_s: float) -> None:
 
 
 def test_shorter_ttl_in_renewal_response_takes_effect() -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     record = renewer.add_leases("a")
     renewer.triad.set_behavior("primary", replace(master(term=7), ttl_s=6.0))
 
@@ -244,7 +244,7 @@ def test_shorter_ttl_in_renewal_response_takes_effect() -> None:
 
 def test_leases_survive_failover_with_one_request_to_new_master() -> None:
     """The renewal starts at 54 s, is overdue 5 s later, and waits for the election."""
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     renewer.add_leases("a", "b", "c")
     renewer.triad.set_behavior("primary", down())
     renewer.triad.set_behavior_at(80.0, "secondary", master(term=8))
@@ -262,7 +262,7 @@ def test_leases_survive_failover_with_one_request_to_new_master() -> None:
 
 def test_overdue_renewal_makes_lease_suspect_until_confirmed() -> None:
     """With a TTL of 180 s, the renewal is sent at 54 s and is overdue at 59 s."""
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     record = renewer.add_leases("a")
     for role in ("primary", "secondary", "tertiary"):
         renewer.triad.set_behavior(role, down())
@@ -285,7 +285,7 @@ def test_overdue_renewal_makes_lease_suspect_until_confirmed() -> None:
 
 @pytest.mark.parametrize("ttl_s", [1.0, 6.0, 180.0, 3600.0])
 def test_unrenewed_lease_expires_just_before_ttl(ttl_s: float) -> None:
-    renewer = SimulatedRenewer(ttl_s=ttl_s)
+    renewer = SimulatedLeaseRenewer(ttl_s=ttl_s)
     record = renewer.add_leases("a", reacquire=False)
     for role in ("primary", "secondary", "tertiary"):
         renewer.triad.set_behavior(role, frozen())
@@ -305,7 +305,7 @@ def test_unrenewed_lease_expires_just_before_ttl(ttl_s: float) -> None:
 
 def test_renewal_response_after_expiry_does_not_revive_lease() -> None:
     """The lease expires at 5.63 s, while the response to its renewal is still in transit."""
-    renewer = SimulatedRenewer(ttl_s=6.0)
+    renewer = SimulatedLeaseRenewer(ttl_s=6.0)
     record = renewer.add_leases("a", reacquire=False)
     serve = master(term=7).serve
 
@@ -330,7 +330,7 @@ def test_renewal_response_after_expiry_does_not_revive_lease() -> None:
 @pytest.mark.parametrize("ttl_s", [6.0, 180.0])
 def test_dropped_renewal_batch_is_halved(ttl_s: float) -> None:
     """As with a path MTU problem, only small batches get through to the master (node 0)."""
-    renewer = SimulatedRenewer(ttl_s=ttl_s, random=0.5)
+    renewer = SimulatedLeaseRenewer(ttl_s=ttl_s, random=0.5)
     renewer.triad.set_behavior("primary", master_dropping_batches_over(25, ttl_s=ttl_s))
     renewer.add_leases(*(f"id-{number}" for number in range(40)))
     renewer.advance_to(0.6 * ttl_s)
@@ -357,7 +357,7 @@ def test_dropped_renewal_batch_is_halved(ttl_s: float) -> None:
 
 def test_many_leases_survive_network_that_drops_large_batches() -> None:
     """The batch must shrink quickly: halving it after each timeout would outlast the TTL."""
-    renewer = SimulatedRenewer(ttl_s=12.0)
+    renewer = SimulatedLeaseRenewer(ttl_s=12.0)
     renewer.triad.set_behavior("primary", master_dropping_batches_over(12, ttl_s=12.0))
     renewer.add_leases(*(f"id-{number}" for number in range(180)))
     renewer.advance_to(13.0)
@@ -365,7 +365,7 @@ def test_many_leases_survive_network_that_drops_large_batches() -> None:
 
 
 def test_renewal_batch_grows_again_after_network_recovers() -> None:
-    renewer = SimulatedRenewer(random=0.5)
+    renewer = SimulatedLeaseRenewer(random=0.5)
     renewer.triad.set_behavior("primary", master_dropping_batches_over(25))
     renewer.add_leases(*(f"id-{number}" for number in range(40)))
     renewer.triad.set_behavior_at(100.0, "primary", master(term=7))
@@ -378,7 +378,7 @@ def test_renewal_batch_grows_again_after_network_recovers() -> None:
 
 
 def test_checkins_complete_when_network_drops_large_batches() -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     renewer.triad.set_behavior("primary", master_dropping_batches_over(25))
     for number in range(100):
         renewer.leases.queue_checkin(f"id-{number}", now=renewer.runner.now)
@@ -390,7 +390,7 @@ def test_checkins_complete_when_network_drops_large_batches() -> None:
 @pytest.mark.parametrize("rtt_s, ttl_s", [(0.6, 3.0), (0.3, 2.0), (0.6, 6.0), (0.9, 12.0)])
 def test_lease_survives_high_latency(rtt_s: float, ttl_s: float, random: float) -> None:
     """Connect and response timeouts must adapt to the round-trip time."""
-    renewer = SimulatedRenewer(ttl_s=ttl_s, random=random)
+    renewer = SimulatedLeaseRenewer(ttl_s=ttl_s, random=random)
     record = renewer.add_leases("a")
     renewer.triad.set_behavior("primary", high_latency_master(rtt_s, ttl_s=ttl_s))
     renewer.advance_to(20 * ttl_s)
@@ -403,7 +403,7 @@ def test_lease_survives_high_latency(rtt_s: float, ttl_s: float, random: float) 
 
 def test_make_all_due_renews_all_leases_immediately() -> None:
     """The client does this when the computer wakes from sleep."""
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     renewer.add_leases("a", "b")
     renewer.advance_to(10.0)
     renewer.leases.make_all_due(renewer.runner.now)
@@ -419,7 +419,7 @@ def test_make_all_due_renews_all_leases_immediately() -> None:
 
 def test_lease_unknown_to_master_is_reclaimed_immediately() -> None:
     """The renewal is sent at 54 s, and a round trip takes 1 ms."""
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     record = renewer.add_leases("a")
     renewer.triad.set_behavior("primary", master_responding(renewals=all_leases_unknown))
 
@@ -446,7 +446,7 @@ def test_lease_unknown_to_master_is_reclaimed_immediately() -> None:
 @pytest.mark.parametrize("changes", [{"seq": 43}, {"cluster": "new"}])
 def test_reclaim_with_new_seq_or_cluster_is_not_same_seat(changes: dict[str, Any]) -> None:
     """A grant is identified by its cluster and its sequence number (the fencing token)."""
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     renewer.add_leases("a", seq=42, cluster=changes.get("cluster", CLUSTER_ID))
     renewer.triad.set_behavior(
         "primary",
@@ -464,7 +464,7 @@ def test_reclaim_with_new_seq_or_cluster_is_not_same_seat(changes: dict[str, Any
 
 @pytest.mark.parametrize("reacquire", [True, False])
 def test_denied_reclaim_loses_lease_and_retries_only_with_reacquire(*, reacquire: bool) -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     record = renewer.add_leases("a", reacquire=reacquire)
     renewer.triad.set_behavior(
         "primary",
@@ -489,7 +489,7 @@ def test_denied_reclaim_loses_lease_and_retries_only_with_reacquire(*, reacquire
 
 
 def test_lease_is_lost_when_reclaim_times_out() -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     renewer.add_leases("a")
 
     def reject_and_freeze_nodes(request: PendingRequest) -> dict[str, Any]:
@@ -506,7 +506,7 @@ def test_lease_is_lost_when_reclaim_times_out() -> None:
 
 def test_timed_out_reclaim_is_checked_in_when_reacquire_is_off() -> None:
     """The master may have granted the seat, which would otherwise stay taken for its whole TTL."""
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     renewer.add_leases("a", reacquire=False)
     base_master = master_responding(renewals=all_leases_unknown)
     serve = base_master.serve
@@ -528,7 +528,7 @@ def test_timed_out_reclaim_is_checked_in_when_reacquire_is_off() -> None:
 
 
 def test_reclaim_with_wrong_nonce_loses_lease_and_checks_in() -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     record = renewer.add_leases("a")
     invalid_grant = {"status": 201, **grant_body("a"), "nonce": "another"}
     renewer.triad.set_behavior(
@@ -544,7 +544,7 @@ def test_reclaim_with_wrong_nonce_loses_lease_and_checks_in() -> None:
 
 
 def test_reclaim_is_not_retried_after_id_returned_error() -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     renewer.add_leases("a")
     renewer.triad.set_behavior(
         "primary", master_responding(renewals=all_leases_unknown, claim=problem_body("id-returned"))
@@ -560,7 +560,7 @@ def test_reclaim_is_not_retried_after_id_returned_error() -> None:
 )
 def test_renewal_error_other_than_lease_unknown_keeps_lease(problem: str) -> None:
     """The lease is overdue for renewal (suspect), but stays valid until it expires."""
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     record = renewer.add_leases("a")
     renewer.triad.set_behavior(
         "primary",
@@ -577,7 +577,7 @@ def test_renewal_error_other_than_lease_unknown_keeps_lease(problem: str) -> Non
 
 
 def test_expired_lease_is_reacquired_after_outage() -> None:
-    renewer = SimulatedRenewer(ttl_s=6.0)
+    renewer = SimulatedLeaseRenewer(ttl_s=6.0)
     record = renewer.add_leases("a")
     for role in ("primary", "secondary", "tertiary"):
         renewer.triad.set_behavior(role, down())
@@ -593,7 +593,7 @@ def test_expired_lease_is_reacquired_after_outage() -> None:
 
 def test_expired_lease_is_reacquired_on_slow_network() -> None:
     """The initial timeout is 0.5 s, a twelfth of the TTL, so retries must use a longer one."""
-    renewer = SimulatedRenewer(ttl_s=6.0)
+    renewer = SimulatedLeaseRenewer(ttl_s=6.0)
     renewer.add_leases("a")
     for role in ("primary", "secondary", "tertiary"):
         renewer.triad.set_behavior(role, down())
@@ -618,7 +618,7 @@ def test_expired_lease_is_reacquired_on_slow_network() -> None:
 
 def test_renewal_sent_before_current_grant_is_ignored() -> None:
     """Its response is about an earlier grant. The current one was requested at ``started_at``."""
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     record = renewer.add_leases("a")
 
     unknown_reply = RenewReply(
@@ -650,7 +650,7 @@ def test_renewal_sent_before_current_grant_is_ignored() -> None:
 def test_lease_missing_from_response_is_retried_slowly_until_expiry(
     results: dict[str, Any],
 ) -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     renewer.add_leases("a", reacquire=False)
     renewer.triad.set_behavior(
         "primary", master_responding(renewals={"results": results, "waited_s": 0.0})
@@ -664,7 +664,7 @@ def test_lease_missing_from_response_is_retried_slowly_until_expiry(
 
 
 def test_lease_missing_from_responses_does_not_affect_others() -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     renewer.add_leases("a", reacquire=False)
     other_record = renewer.add_leases("b")
     renewer.triad.set_behavior(
@@ -688,7 +688,7 @@ def test_lease_missing_from_responses_does_not_affect_others() -> None:
 @pytest.mark.parametrize("ttl_s", [1e-9, 0.0, 0.001])
 def test_near_zero_ttl_in_renewal_causes_no_request_storm(ttl_s: float) -> None:
     """Lease "a" expires at each renewal (about every 54 s) and is reclaimed. "b" is unaffected."""
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     renewer.add_leases("a")
     other_record = renewer.add_leases("b")
     renewer.triad.set_behavior(
@@ -710,7 +710,7 @@ def test_near_zero_ttl_in_renewal_causes_no_request_storm(ttl_s: float) -> None:
 
 
 def test_renewal_honors_retry_after_of_overloaded_master() -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     renewer.add_leases("a")
     renewer.triad.set_behavior("primary", overloaded(term=7, retry_after_s=10.0))
     renewer.advance_to(76.0)
@@ -724,7 +724,7 @@ def test_renewal_honors_retry_after_of_overloaded_master() -> None:
 def test_lease_returned_during_renewal_stays_returned() -> None:
     # None selects the default, successful response.
     for renewal_response in (None, all_leases_unknown):
-        renewer = SimulatedRenewer()
+        renewer = SimulatedLeaseRenewer()
         record = renewer.add_leases("a")
         renewer.triad.set_behavior("primary", master_responding(renewals=renewal_response))
         # The renewal is now in flight.
@@ -739,7 +739,7 @@ def test_lease_returned_during_renewal_stays_returned() -> None:
 
 def test_lease_returned_during_reclaim_is_checked_in_again() -> None:
     """The master may have granted the reclaim after the application's check-in."""
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     record = renewer.add_leases("a")
     renewer.triad.set_behavior("primary", master_responding(renewals=all_leases_unknown))
 
@@ -757,7 +757,7 @@ def test_lease_returned_during_reclaim_is_checked_in_again() -> None:
 
 @pytest.mark.parametrize("denial", [problem_body("seats-taken"), problem_body("id-returned")])
 def test_reclaim_denied_after_checkin_emits_no_event(denial: dict[str, Any]) -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     record = renewer.add_leases("a")
     renewer.triad.set_behavior(
         "primary", master_responding(renewals=all_leases_unknown, claim=denial)
@@ -772,14 +772,14 @@ def test_reclaim_denied_after_checkin_emits_no_event(denial: dict[str, Any]) -> 
 
 
 def test_removing_lease_twice_is_harmless() -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     renewer.add_leases("a")
     assert renewer.leases.remove("a") is not None
     assert renewer.leases.remove("a") is None
 
 
 def test_garbage_collected_lease_is_checked_in() -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     record = renewer.add_leases("a")
     renewer.leases.on_garbage_collected("a")
 
@@ -797,7 +797,7 @@ def test_garbage_collected_lease_is_checked_in() -> None:
 
 
 def test_checkin_is_retried_until_master_confirms() -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     for role in ("primary", "secondary", "tertiary"):
         renewer.triad.set_behavior(role, down())
     renewer.leases.queue_checkin("a", now=renewer.runner.now)
@@ -817,7 +817,7 @@ def test_checkin_is_retried_until_master_confirms() -> None:
 def test_checkin_retries_stop_after_ttl_but_last_at_least_60_s() -> None:
     """By then, the server has freed the seat anyway."""
     for ttl_s, retry_period_s in ((6.0, 60.0), (180.0, 180.0)):
-        renewer = SimulatedRenewer(ttl_s=ttl_s)
+        renewer = SimulatedLeaseRenewer(ttl_s=ttl_s)
         # Let the lease table learn the TTL.
         renewer.add_leases("b")
         renewer.leases.remove("b")
@@ -831,7 +831,7 @@ def test_checkin_retries_stop_after_ttl_but_last_at_least_60_s() -> None:
 
 
 def test_checkins_are_split_into_batches_of_max_ids() -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     for number in range(1500):
         renewer.leases.queue_checkin(f"lease-{number}", now=renewer.runner.now)
     renewer.advance_to(1.0)
@@ -851,7 +851,7 @@ def test_checkins_are_split_into_batches_of_max_ids() -> None:
 def test_checkin_missing_from_response_is_retried_with_delay(
     results: dict[str, bool],
 ) -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     # "returns" is a batch check-in, and "return" a single one.
     renewer.triad.set_behavior(
         "primary",
@@ -867,7 +867,7 @@ def test_checkin_missing_from_response_is_retried_with_delay(
 
 def test_partly_confirmed_checkin_batch_is_retried_with_delay() -> None:
     """The master confirms one ID per request. Without the 2 s delay, there would be a burst."""
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     renewer.triad.set_behavior(
         "primary",
         master_responding(returns=lambda request: {"results": {lease_ids_of(request)[0]: True}}),
@@ -880,7 +880,7 @@ def test_partly_confirmed_checkin_batch_is_retried_with_delay() -> None:
 
 def test_successful_renewal_cancels_requests_to_other_nodes() -> None:
     """The renewal loop never exits, so it cannot rely on cleanup at exit."""
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     renewer.add_leases("a")
     renewer.triad.set_behavior("primary", frozen())
     renewer.triad.set_behavior("tertiary", electing(term=7))
@@ -910,7 +910,7 @@ class StubOfflineLease:
 
 
 def test_borrowed_seat_expires_without_any_request() -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     renewer.add_leases("a")
     # Turn the lease into one on a seat that is borrowed for a day.
     record = renewer.leases._records.pop("a")
@@ -939,7 +939,7 @@ def test_borrowed_seat_expires_without_any_request() -> None:
 
 
 def test_cluster_replacement_loses_only_leases_of_old_cluster() -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     old_record = renewer.add_leases("old", reacquire=False)
     new_record = renewer.add_leases("new", cluster="new")
     # The cluster counts as replaced once two nodes report the new ID.
@@ -956,7 +956,7 @@ def test_cluster_replacement_loses_only_leases_of_old_cluster() -> None:
 
 
 def test_lease_of_replaced_cluster_is_reacquired_as_new_seat() -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     for role, behavior in (
         ("primary", master(term=1, cluster="new")),
         ("secondary", standby("primary", term=1, cluster="new")),
@@ -976,7 +976,7 @@ def test_lease_of_replaced_cluster_is_reacquired_as_new_seat() -> None:
 
 
 def test_renewal_during_election_sends_one_long_poll_per_node() -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     renewer.add_leases("a")
     renewer.triad.set_behavior("primary", down())
     renewer.triad.set_behavior("secondary", electing(term=7))
@@ -992,7 +992,7 @@ def test_renewal_during_election_sends_one_long_poll_per_node() -> None:
 
 
 def test_leases_share_equal_field_values_to_save_memory() -> None:
-    renewer = SimulatedRenewer()
+    renewer = SimulatedLeaseRenewer()
     # float() creates a separate object for each lease.
     first, second = (renewer.add_leases(lease_id, ttl_s=float("60.5")) for lease_id in "ab")
     third = renewer.add_leases("c", ttl_s=90.5)

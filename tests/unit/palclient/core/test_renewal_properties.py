@@ -12,7 +12,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from palclient.core.flow import FailureKind, PendingRequest
 from palclient.core.lease_states import LeasePhase
 from palclient.events import Reacquired
-from tests.support.simulated.renewal import SimulatedRenewer
+from tests.support.simulated.renewal import SimulatedLeaseRenewer
 from tests.support.simulated.runner import ScriptedResponse
 from tests.support.simulated.scripted_triad import (
     ROLE_NAMES,
@@ -43,7 +43,7 @@ TTLS = st.sampled_from([1.0, 6.0, 12.0, 180.0])
 TERMS = st.integers(6, 10)
 
 
-class GrantLedger:
+class LeaseExpiryModel:
     """Records when each lease expires according to the masters, independently of the client."""
 
     def __init__(self) -> None:
@@ -131,8 +131,8 @@ class RenewalStateMachine(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.renewer = SimulatedRenewer(ttl_s=6.0)
-        self.ledger = GrantLedger()
+        self.renewer = SimulatedLeaseRenewer(ttl_s=6.0)
+        self.ledger = LeaseExpiryModel()
         self.renewer.triad.set_behavior("primary", self.ledger.make_master(6.0, ("renews",)))
         self.now_s = 0.0
         self.lease_count = 0

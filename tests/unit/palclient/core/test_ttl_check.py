@@ -9,7 +9,7 @@ import pytest
 from fakeserver.model.timing import default_ttl_s
 from palclient.core.ttl_check import check_ttl_flow, min_safe_ttl_s, survives_failover
 from palserver.model.timing import failover_s as server_failover_s
-from tests.support.simulated.renewal import SimulatedRenewer
+from tests.support.simulated.renewal import SimulatedLeaseRenewer
 from tests.support.simulated.scripted_triad import electing, master
 
 
@@ -29,7 +29,7 @@ def test_client_and_server_agree_on_minimum_safe_ttl(heartbeat_s: float) -> None
 
 def test_ttl_check_is_postponed_until_master_is_stable() -> None:
     """The check's status request must not add to the load on a newly elected master."""
-    renewer = SimulatedRenewer(ttl_s=9.0)
+    renewer = SimulatedLeaseRenewer(ttl_s=9.0)
     renewer.add_leases("id-1")
     renewer.triad.spawn(
         check_ttl_flow(
@@ -54,7 +54,7 @@ def test_ttl_is_checked_once_after_third_of_first_lease(
 ) -> None:
     """One status request fetches the failover time. Short-lived processes never send it."""
     warnings: list[tuple[float, float]] = []
-    renewer = SimulatedRenewer(ttl_s=ttl_s)
+    renewer = SimulatedLeaseRenewer(ttl_s=ttl_s)
     task = renewer.triad.spawn(
         check_ttl_flow(
             renewer.leases,

@@ -20,7 +20,7 @@ from tests.support.simulated.runner import (
     CONNECTION_REFUSED,
     NO_RESPONSE,
     ScriptedResponse,
-    VirtualFlowRunner,
+    VirtualTimeScheduler,
     scripted_node,
 )
 
@@ -40,7 +40,7 @@ def make_request(node: int, request_id: int, now: float) -> PendingRequest:
 
 def test_virtual_clock_jumps_to_each_timer_failure_and_timeout() -> None:
     """Node 0 never responds, so its request times out after 5 s. Node 1 refuses the connection."""
-    runner = VirtualFlowRunner(
+    runner = VirtualTimeScheduler(
         [scripted_node(NO_RESPONSE), scripted_node(CONNECTION_REFUSED)], now=1000.0
     )
 
@@ -64,7 +64,7 @@ def test_virtual_clock_jumps_to_each_timer_failure_and_timeout() -> None:
 
 
 def test_pending_request_can_be_completed_unless_cancelled() -> None:
-    runner = VirtualFlowRunner([scripted_node(NO_RESPONSE), scripted_node(NO_RESPONSE)], now=0.0)
+    runner = VirtualTimeScheduler([scripted_node(NO_RESPONSE), scripted_node(NO_RESPONSE)], now=0.0)
 
     def flow() -> Flow[FlowEvent]:
         yield FlowStep(start=(make_request(0, 0, 0.0), make_request(1, 1, 0.0)), wake_at=1.0)
@@ -97,4 +97,4 @@ def test_flow_without_request_or_timer_fails_instead_of_hanging() -> None:
         yield FlowStep()
 
     with pytest.raises(AssertionError, match="never comes"):
-        VirtualFlowRunner([]).run(flow())
+        VirtualTimeScheduler([]).run(flow())

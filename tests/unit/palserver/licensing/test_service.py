@@ -23,7 +23,7 @@ from tests.support.simulated.fake_triad import (
     SECONDARY,
     TERTIARY,
     TTL_S,
-    SimulatedFakeTriad,
+    InMemoryTriad,
 )
 
 CHECKOUT_A = Checkout(id="a", feature="RISK", version="0", count=1, holder=HOLDER, nonce="n1")
@@ -31,16 +31,16 @@ TTL_WITH_MARGIN_S = TTL_S * (1 + CLOCK_DRIFT_MARGIN)
 
 
 @pytest.fixture
-def triad() -> SimulatedFakeTriad:
+def triad() -> InMemoryTriad:
     """A triad with a pool of two seats and the primary as master."""
-    cluster = SimulatedFakeTriad()
+    cluster = InMemoryTriad()
     cluster.start(*Role)
     cluster.advance_until_serving(0.1)
     cluster.advance(0.5)
     return cluster
 
 
-def call_master(triad: SimulatedFakeTriad, request: Request) -> Answer:
+def call_master(triad: InMemoryTriad, request: Request) -> Answer:
     """Send a request to the master, allow time for replication, and return the response."""
     master = triad.master()
     assert master is not None
@@ -54,7 +54,7 @@ def problem_name(response: Answer) -> str:
     return str(response.body.get("type", response.status)).rpartition(":")[2]
 
 
-def pool_usage(triad: SimulatedFakeTriad) -> dict[str, object]:
+def pool_usage(triad: InMemoryTriad) -> dict[str, object]:
     """Request the usage report, and return the entry of its only feature."""
     features = call_master(triad, Usage()).body["features"]
     assert isinstance(features, list)
@@ -62,7 +62,7 @@ def pool_usage(triad: SimulatedFakeTriad) -> dict[str, object]:
     return entry
 
 
-def keep_renewing(triad: SimulatedFakeTriad, lease_id: str, seconds: float) -> None:
+def keep_renewing(triad: InMemoryTriad, lease_id: str, seconds: float) -> None:
     """Let time pass while a client renews its lease."""
     end = triad.now + seconds
     while triad.now < end:
@@ -73,7 +73,7 @@ def keep_renewing(triad: SimulatedFakeTriad, lease_id: str, seconds: float) -> N
 # --- the logs -------------------------------------------------------------------------------------
 
 
-def report_log_entries(triad: SimulatedFakeTriad) -> list[tuple[object, ...]]:
+def report_log_entries(triad: InMemoryTriad) -> list[tuple[object, ...]]:
     """Return ``(node, term, event, checkout ID)`` for each line in the nodes' report logs."""
     return [
         (line["node"], line["term"], line["event"], line.get("id"))
@@ -81,7 +81,7 @@ def report_log_entries(triad: SimulatedFakeTriad) -> list[tuple[object, ...]]:
     ]
 
 
-def test_report_log_and_debug_log_record_same_events(triad: SimulatedFakeTriad) -> None:
+def test_report_log_and_debug_log_record_same_events(triad: InMemoryTriad) -> None:
     """The pool has two seats, so the third checkout is denied and the fourth is queued."""
     call_master(triad, CHECKOUT_A)
     call_master(triad, replace(CHECKOUT_A, id="b"))
@@ -121,7 +121,7 @@ def test_report_log_and_debug_log_record_same_events(triad: SimulatedFakeTriad) 
     assert 'DENIED: "RISK" ann@pc7  (All seats are taken. (-4,0))' in debug_lines
 
 
-def test_new_master_writes_report_log_under_its_own_term(triad: SimulatedFakeTriad) -> None:
+def test_new_master_writes_report_log_under_its_own_term(triad: InMemoryTriad) -> None:
     call_master(triad, CHECKOUT_A)
     triad.crash(PRIMARY)
     triad.advance_until_serving(2.0)
@@ -136,7 +136,7 @@ def test_new_master_writes_report_log_under_its_own_term(triad: SimulatedFakeTri
 
 
 def test_grant_is_logged_even_if_client_disconnects(
-    triad: SimulatedFakeTriad,
+    triad: InMemoryTriad,
 ) -> None:
     """The seat stays taken until its lease expires."""
     token = triad.send_request(PRIMARY, CHECKOUT_A)
@@ -149,7 +149,7 @@ def test_grant_is_logged_even_if_client_disconnects(
 # --- checkouts ------------------------------------------------------------------------------------
 
 
-def test_grant_response_has_all_protocol_fields(triad: SimulatedFakeTriad) -> None:
+def test_grant_response_has_all_protocol_fields(triad: InMemoryTriad) -> None:
     response = call_master(triad, CHECKOUT_A)
     assert response.status == 201
     assert response.body == {
@@ -171,7 +171,7 @@ def test_grant_response_has_all_protocol_fields(triad: SimulatedFakeTriad) -> No
     }
 
 
-def test_checkout_retry_returns_same_grant_even_after_failover(triad: SimulatedFakeTriad) -> None:
+def test_checkout_retry_returns_same_grant_even_after_failover(triad: InMemoryTriad) -> None:
     call_master(triad, CHECKOUT_A)
     retry = call_master(triad, CHECKOUT_A)
     assert retry.status == 200
@@ -197,13 +197,13 @@ def test_checkout_retry_returns_same_grant_even_after_failover(triad: SimulatedF
     ],
 )
 def test_different_checkout_with_id_of_active_lease_is_rejected(
-    triad: SimulatedFakeTriad, conflicting_checkout: Checkout
+    triad: InMemoryTriad, conflicting_checkout: Checkout
 ) -> None:
     call_master(triad, CHECKOUT_A)
     assert problem_name(call_master(triad, conflicting_checkout)) == "other-request"
 
 
-def test_full_pool_denial_reports_seat_counts(triad: SimulatedFakeTriad) -> None:
+def test_full_pool_denial_reports_seat_counts(triad: InMemoryTriad) -> None:
     call_master(triad, replace(CHECKOUT_A, count=2))
     response = call_master(triad, replace(CHECKOUT_A, id="b"))
     assert response.status == 409
@@ -223,12 +223,12 @@ def test_full_pool_denial_reports_seat_counts(triad: SimulatedFakeTriad) -> None
     ],
 )
 def test_invalid_request_gets_specific_problem_type(
-    triad: SimulatedFakeTriad, invalid_request: Request, problem: str
+    triad: InMemoryTriad, invalid_request: Request, problem: str
 ) -> None:
     assert problem_name(call_master(triad, invalid_request)) == problem
 
 
-def test_fencing_token_starts_in_new_terms_range_after_failover(triad: SimulatedFakeTriad) -> None:
+def test_fencing_token_starts_in_new_terms_range_after_failover(triad: InMemoryTriad) -> None:
     """A grant's ``seq`` is a fencing token, so it must never decrease."""
     call_master(triad, CHECKOUT_A)
     call_master(triad, Return(ids=("a",)))
@@ -238,7 +238,7 @@ def test_fencing_token_starts_in_new_terms_range_after_failover(triad: Simulated
 
 
 def test_fencing_token_increases_even_if_last_grant_is_lost(
-    triad: SimulatedFakeTriad,
+    triad: InMemoryTriad,
 ) -> None:
     """The primary stays down, the secondary loses its records, and the tertiary never had them."""
     triad.crash(TERTIARY)
@@ -262,7 +262,7 @@ def test_fencing_token_increases_even_if_last_grant_is_lost(
     "request_", [CHECKOUT_A, Return(ids=("unknown",))], ids=["grant", "return"]
 )
 def test_isolated_master_cannot_confirm_checkout_or_checkin(
-    triad: SimulatedFakeTriad, request_: Request
+    triad: InMemoryTriad, request_: Request
 ) -> None:
     """It is still master for a moment, but no second node can store the change."""
     triad.isolate(PRIMARY)
@@ -275,7 +275,7 @@ def test_isolated_master_cannot_confirm_checkout_or_checkin(
 
 
 def test_grant_survives_master_crash_right_after_response(
-    triad: SimulatedFakeTriad,
+    triad: InMemoryTriad,
 ) -> None:
     """It must be stored on two nodes before the response is sent."""
     token = triad.send_request(PRIMARY, CHECKOUT_A)
@@ -287,7 +287,7 @@ def test_grant_survives_master_crash_right_after_response(
 
 @pytest.mark.parametrize("follower", [SECONDARY, TERTIARY])
 def test_grant_survives_failover_if_one_follower_missed_it(
-    triad: SimulatedFakeTriad, follower: Role
+    triad: InMemoryTriad, follower: Role
 ) -> None:
     triad.crash(follower)
     call_master(triad, CHECKOUT_A)
@@ -298,7 +298,7 @@ def test_grant_survives_failover_if_one_follower_missed_it(
     assert pool_usage(triad)["in_use"] == 1
 
 
-def test_requests_depending_on_unreplicated_write_wait_for_it(triad: SimulatedFakeTriad) -> None:
+def test_requests_depending_on_unreplicated_write_wait_for_it(triad: InMemoryTriad) -> None:
     """A retry or renewal writes nothing, but would confirm a change that a failover can lose."""
     triad.isolate(PRIMARY)
     tokens = [
@@ -316,7 +316,7 @@ def test_requests_depending_on_unreplicated_write_wait_for_it(triad: SimulatedFa
     assert {triad.responses[token].status for token in tokens} == {503}
 
 
-def test_deposed_masters_unreplicated_grant_is_discarded(triad: SimulatedFakeTriad) -> None:
+def test_deposed_masters_unreplicated_grant_is_discarded(triad: InMemoryTriad) -> None:
     """The pool has two seats. The new master grants both, which holds after the old one rejoins."""
     triad.isolate(PRIMARY)
     token = triad.send_request(PRIMARY, replace(CHECKOUT_A, count=2))
@@ -331,7 +331,7 @@ def test_deposed_masters_unreplicated_grant_is_discarded(triad: SimulatedFakeTri
     assert pool_usage(triad)["in_use"] == 2
 
 
-def test_delayed_write_from_previous_master_is_rejected(triad: SimulatedFakeTriad) -> None:
+def test_delayed_write_from_previous_master_is_rejected(triad: InMemoryTriad) -> None:
     call_master(triad, CHECKOUT_A)
     triad.cut_link(PRIMARY, SECONDARY, bidirectional=False)
     triad.message_delays = lambda: (0.6,)  # The write arrives after the next election.
@@ -348,7 +348,7 @@ def test_delayed_write_from_previous_master_is_rejected(triad: SimulatedFakeTria
 
 
 def test_lease_expires_one_ttl_plus_margin_after_last_renewal(
-    triad: SimulatedFakeTriad,
+    triad: InMemoryTriad,
 ) -> None:
     """The margin allows for a slow client clock."""
     call_master(triad, CHECKOUT_A)
@@ -369,7 +369,7 @@ def test_lease_expires_one_ttl_plus_margin_after_last_renewal(
     }
 
 
-def test_new_master_gives_inherited_lease_full_ttl(triad: SimulatedFakeTriad) -> None:
+def test_new_master_gives_inherited_lease_full_ttl(triad: InMemoryTriad) -> None:
     """Renewals are not replicated, so the lease may have been renewed just before the failover."""
     call_master(triad, CHECKOUT_A)
     keep_renewing(triad, "a", seconds=3.0)
@@ -384,7 +384,7 @@ def test_new_master_gives_inherited_lease_full_ttl(triad: SimulatedFakeTriad) ->
 
 
 def test_expired_id_can_be_reused_and_gets_new_fencing_token(
-    triad: SimulatedFakeTriad,
+    triad: InMemoryTriad,
 ) -> None:
     call_master(triad, CHECKOUT_A)
     triad.advance(TTL_WITH_MARGIN_S + 0.1)
@@ -396,7 +396,7 @@ def test_expired_id_can_be_reused_and_gets_new_fencing_token(
 # --- check-ins ------------------------------------------------------------------------------------
 
 
-def test_checkin_frees_seat_and_retires_id_across_failover(triad: SimulatedFakeTriad) -> None:
+def test_checkin_frees_seat_and_retires_id_across_failover(triad: InMemoryTriad) -> None:
     call_master(triad, CHECKOUT_A)
     assert call_master(triad, Return(ids=("a",))).body["results"] == {"a": True}
     assert pool_usage(triad)["in_use"] == 0
@@ -407,12 +407,12 @@ def test_checkin_frees_seat_and_retires_id_across_failover(triad: SimulatedFakeT
     assert problem_name(call_master(triad, CHECKOUT_A)) == "id-returned"
 
 
-def test_checkout_arriving_after_its_checkin_is_rejected(triad: SimulatedFakeTriad) -> None:
+def test_checkout_arriving_after_its_checkin_is_rejected(triad: InMemoryTriad) -> None:
     assert call_master(triad, Return(ids=("a",), single=True)).body["returned"] is False
     assert problem_name(call_master(triad, CHECKOUT_A)) == "id-returned"
 
 
-def test_checkin_is_idempotent_and_reports_which_ids_were_held(triad: SimulatedFakeTriad) -> None:
+def test_checkin_is_idempotent_and_reports_which_ids_were_held(triad: InMemoryTriad) -> None:
     call_master(triad, CHECKOUT_A)
     assert call_master(triad, Return(ids=("a", "a", "b"))).body["results"] == {
         "a": True,
@@ -421,7 +421,7 @@ def test_checkin_is_idempotent_and_reports_which_ids_were_held(triad: SimulatedF
     assert call_master(triad, Return(ids=("a",))).body["results"] == {"a": False}
 
 
-def test_checked_in_id_can_be_reused_after_tombstone_expires(triad: SimulatedFakeTriad) -> None:
+def test_checked_in_id_can_be_reused_after_tombstone_expires(triad: InMemoryTriad) -> None:
     call_master(triad, Return(ids=("a",)))
     triad.advance(MIN_TOMBSTONE_LIFETIME_S)
     assert problem_name(call_master(triad, CHECKOUT_A)) == "id-returned"
@@ -430,7 +430,7 @@ def test_checked_in_id_can_be_reused_after_tombstone_expires(triad: SimulatedFak
 
 
 def test_tombstones_expire_without_timer_ticks(
-    triad: SimulatedFakeTriad, monkeypatch: pytest.MonkeyPatch
+    triad: InMemoryTriad, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A busy node may get no tick for minutes. Imitate that by replacing ticks with requests."""
     handle = triad._handle
@@ -448,7 +448,7 @@ def test_tombstones_expire_without_timer_ticks(
 # --- queueing -------------------------------------------------------------------------------------
 
 
-def fill_pool_and_queue_two(triad: SimulatedFakeTriad) -> tuple[Checkout, Checkout]:
+def fill_pool_and_queue_two(triad: InMemoryTriad) -> tuple[Checkout, Checkout]:
     """Grant both seats to "a", then queue and return checkouts "b" (one seat) and "c" (two)."""
     call_master(triad, replace(CHECKOUT_A, count=2))
     first = replace(CHECKOUT_A, id="b", queue=True)
@@ -457,13 +457,13 @@ def fill_pool_and_queue_two(triad: SimulatedFakeTriad) -> tuple[Checkout, Checko
     return first, second
 
 
-def fail_over(triad: SimulatedFakeTriad) -> None:
+def fail_over(triad: InMemoryTriad) -> None:
     """Kill the primary, and wait until the secondary serves."""
     triad.crash(PRIMARY)
     assert triad.advance_until_serving(2.0) is SECONDARY
 
 
-def test_queue_position_survives_failover(triad: SimulatedFakeTriad) -> None:
+def test_queue_position_survives_failover(triad: InMemoryTriad) -> None:
     """The order holds even if the second client is the first to poll the new master."""
     first, second = fill_pool_and_queue_two(triad)
     fail_over(triad)
@@ -486,7 +486,7 @@ def test_queue_position_survives_failover(triad: SimulatedFakeTriad) -> None:
 
 def test_seat_of_feature_with_space_in_name_survives_failover() -> None:
     """The pool names of queue records also contain spaces, and the two must not be confused."""
-    triad = SimulatedFakeTriad(features={"RISK 80": 2})
+    triad = InMemoryTriad(features={"RISK 80": 2})
     triad.start(*Role)
     triad.advance_until_serving(0.1)
     triad.advance(0.5)
@@ -496,7 +496,7 @@ def test_seat_of_feature_with_space_in_name_survives_failover() -> None:
     assert call_master(triad, checkout).status == 200
 
 
-def test_queue_entry_is_not_confirmed_until_replicated(triad: SimulatedFakeTriad) -> None:
+def test_queue_entry_is_not_confirmed_until_replicated(triad: InMemoryTriad) -> None:
     call_master(triad, replace(CHECKOUT_A, count=2))
     triad.isolate(PRIMARY)
     token = triad.send_request(PRIMARY, replace(CHECKOUT_A, id="b", queue=True))
@@ -506,7 +506,7 @@ def test_queue_entry_is_not_confirmed_until_replicated(triad: SimulatedFakeTriad
 
 @pytest.mark.parametrize("how_abandoned", ["returned", "silent"])
 def test_abandoned_queue_entry_is_not_restored_by_failover(
-    triad: SimulatedFakeTriad, how_abandoned: str
+    triad: InMemoryTriad, how_abandoned: str
 ) -> None:
     """The first client either cancels its checkout ("returned") or stops polling ("silent")."""
     first, second = fill_pool_and_queue_two(triad)
@@ -536,7 +536,7 @@ def test_abandoned_queue_entry_is_not_restored_by_failover(
 
 
 def test_inherited_queue_entries_expire_without_polling(
-    triad: SimulatedFakeTriad,
+    triad: InMemoryTriad,
 ) -> None:
     """The new master tolerates three missed polls and one failover time."""
     fill_pool_and_queue_two(triad)
@@ -546,7 +546,7 @@ def test_inherited_queue_entries_expire_without_polling(
     assert pool_usage(triad)["queued"] == 0
 
 
-def test_queued_checkout_holds_no_seat_and_cannot_be_renewed(triad: SimulatedFakeTriad) -> None:
+def test_queued_checkout_holds_no_seat_and_cannot_be_renewed(triad: InMemoryTriad) -> None:
     fill_pool_and_queue_two(triad)
     pool = pool_usage(triad)
     holders = [holder["id"] for holder in pool["holders"]]  # type: ignore[attr-defined]
@@ -559,7 +559,7 @@ def test_queued_checkout_holds_no_seat_and_cannot_be_renewed(triad: SimulatedFak
 
 
 def test_freed_seats_go_to_queued_checkouts_in_arrival_order(
-    triad: SimulatedFakeTriad,
+    triad: InMemoryTriad,
 ) -> None:
     """The pool has two seats."""
     call_master(triad, replace(CHECKOUT_A, count=2))
@@ -580,7 +580,7 @@ def test_freed_seats_go_to_queued_checkouts_in_arrival_order(
 
 
 def test_queue_entry_is_removed_by_checkin_or_missed_polls(
-    triad: SimulatedFakeTriad,
+    triad: InMemoryTriad,
 ) -> None:
     call_master(triad, replace(CHECKOUT_A, count=2))
     for lease_id in ("b", "c"):
@@ -591,7 +591,7 @@ def test_queue_entry_is_removed_by_checkin_or_missed_polls(
     assert pool_usage(triad)["queued"] == 0
 
 
-def test_different_checkout_with_id_of_queued_one_is_rejected(triad: SimulatedFakeTriad) -> None:
+def test_different_checkout_with_id_of_queued_one_is_rejected(triad: InMemoryTriad) -> None:
     call_master(triad, replace(CHECKOUT_A, count=2))
     call_master(triad, replace(CHECKOUT_A, id="b", queue=True))
     assert (
@@ -605,7 +605,7 @@ def test_different_checkout_with_id_of_queued_one_is_rejected(triad: SimulatedFa
 
 def test_new_master_starts_with_empty_table_in_flexnet_mode() -> None:
     """Grants are not replicated, so a seat in use is granted again, with a higher ``seq``."""
-    triad = SimulatedFakeTriad(features={"RISK": 1})
+    triad = InMemoryTriad(features={"RISK": 1})
     for host in triad.hosts.values():
         host.config = replace(host.config, grants="flexnet")
 

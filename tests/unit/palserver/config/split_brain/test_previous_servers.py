@@ -213,7 +213,7 @@ def test_previous_server_is_forgotten_if_unseen_for_retention_period():
     assert history.with_last_seen([PEER_B], RETENTION_S).former == {PEER_B: RETENTION_S}
 
 
-class StubPreviousServers:
+class StubProbeResponder:
     """Responds to a server's split-brain probes with the configured ``statuses``."""
 
     def __init__(self, server):
@@ -260,7 +260,7 @@ def write_triad_seat_table(server, **metadata_fields):
 @pytest.fixture
 def old_peers(server, monkeypatch):
     """The other two members of the server's previous triad. They are running, with B as master."""
-    peers = StubPreviousServers(server)
+    peers = StubProbeResponder(server)
     peers.statuses = [make_status(PEER_B, master=PEER_B), make_status(PEER_C, master=PEER_B)]
     monkeypatch.setattr(status_probe, "probe_servers", peers.probe)
     return peers
@@ -721,7 +721,7 @@ def test_new_address_warning_does_not_suggest_force_while_blocked(tmp_path, monk
         server.stop()
 
         # The server moves to a new port while another instance still serves on the old one.
-        old_peers = StubPreviousServers(server)
+        old_peers = StubProbeResponder(server)
         old_peers.statuses = [make_status(LOCAL, triad=[LOCAL], master=LOCAL, cluster=cluster)]
         monkeypatch.setattr(status_probe, "probe_servers", old_peers.probe)
         server.license.write_text(server.license.read_text().replace("27000", "27001"))

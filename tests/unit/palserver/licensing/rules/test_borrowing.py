@@ -18,7 +18,7 @@ from tests.support.simulated.fake_triad import (
     SECONDARY,
     TERTIARY,
     TTL_S,
-    SimulatedFakeTriad,
+    InMemoryTriad,
 )
 
 HOUR_S = 3600.0
@@ -38,7 +38,7 @@ class TriadBorrowClient:
     def __init__(
         self, *, lines: tuple[PoolLicenseLine, ...] = (), grants: str = "replicated"
     ) -> None:
-        self.triad = SimulatedFakeTriad(features={"RISK": 2})
+        self.triad = InMemoryTriad(features={"RISK": 2})
         for host in self.triad.hosts.values():
             licensed = {"RISK": lines} if lines else {}
             host.config = replace(host.config, lines=licensed, grants=grants)

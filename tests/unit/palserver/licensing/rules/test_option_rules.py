@@ -14,7 +14,7 @@ from palserver.model.requests import Checkout, Renew, Request, Return, Usage
 from palserver.model.roles import Role
 from palserver.model.timing import with_drift_margin_s
 from tests.support.simulated.dispatcher import DispatcherHarness
-from tests.support.simulated.fake_triad import PRIMARY, SECONDARY, TTL_S, SimulatedFakeTriad
+from tests.support.simulated.fake_triad import PRIMARY, SECONDARY, TTL_S, InMemoryTriad
 
 FEATURE = "RISK"
 
@@ -138,7 +138,7 @@ class TriadCheckoutClient:
     """A client of its own simulated triad, which has these options ``lines`` and ``seats``."""
 
     def __init__(self, *lines: str, seats: int = 3) -> None:
-        self.triad = SimulatedFakeTriad(features={FEATURE: seats})
+        self.triad = InMemoryTriad(features={FEATURE: seats})
         self.triad.start(*Role)
         self.triad.advance_until_serving(0.1)
         self.triad.advance(0.5)

@@ -13,7 +13,7 @@ from palserver.licensing.tracking import seat_counts
 from palserver.licensing.tracking.seat_counts import HeldSeatCounts
 from palserver.model.requests import Checkout, Renew, Request, Return
 from palserver.model.roles import Role
-from tests.support.simulated.fake_triad import PRIMARY, TTL_S, SimulatedFakeTriad
+from tests.support.simulated.fake_triad import PRIMARY, TTL_S, InMemoryTriad
 
 FEATURE = "RISK"
 OPTIONS = b"""\
@@ -29,14 +29,14 @@ BOB = {"user": "bob", "host": "pc2"}
 CARL = {"user": "carl", "host": "pc3"}
 
 
-def make_triad(options: bytes = OPTIONS) -> SimulatedFakeTriad:
+def make_triad(options: bytes = OPTIONS) -> InMemoryTriad:
     """Return a triad that serves eight seats."""
-    triad = SimulatedFakeTriad(features={FEATURE: 8})
+    triad = InMemoryTriad(features={FEATURE: 8})
     start_triad(triad, options)
     return triad
 
 
-def start_triad(triad: SimulatedFakeTriad, options: bytes = OPTIONS) -> None:
+def start_triad(triad: InMemoryTriad, options: bytes = OPTIONS) -> None:
     """Start all nodes with this options file, and wait for a master."""
     triad.start(*Role)
     for role in Role:
@@ -45,7 +45,7 @@ def start_triad(triad: SimulatedFakeTriad, options: bytes = OPTIONS) -> None:
     triad.advance(0.5)
 
 
-def send(triad: SimulatedFakeTriad, request: Request) -> int:
+def send(triad: InMemoryTriad, request: Request) -> int:
     """Send a request to the master, and return the HTTP status."""
     token = triad.send_request(triad.advance_until_serving(5.0), request)
     triad.advance(0.01)
@@ -81,7 +81,7 @@ class SeatCounts(NamedTuple):
     lingering_for_bob: int = 0
 
 
-def verified_counts(triad: SimulatedFakeTriad) -> SeatCounts:
+def verified_counts(triad: InMemoryTriad) -> SeatCounts:
     """Assert that the master's running seat counts match a fresh table scan, and return them."""
     service = triad.node(triad.advance_until_serving(5.0))._service
     assert service is not None

@@ -20,7 +20,7 @@ pytestmark = needs_linux("a script as the program etcd, and systemd's units")
 HOSTS = "127.0.0.1", "127.0.0.2", "127.0.0.3"
 
 
-class PrimaryInstallation:
+class ServerConfigDirectory:
     """The configuration directory of a triad's primary server."""
 
     def __init__(self, directory):
@@ -71,7 +71,7 @@ def etcd_program(tmp_path, monkeypatch):
 
 @pytest.fixture
 def primary(tmp_path, etcd_program):  # noqa: ARG001
-    return PrimaryInstallation(tmp_path)
+    return ServerConfigDirectory(tmp_path)
 
 
 def test_triad_license_with_server_keys_enables_managed_etcd(primary):
