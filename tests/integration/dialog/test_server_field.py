@@ -1,6 +1,8 @@
 """Entering a server in the dialog: TLS, access keys, triads and names pasted from email."""
 # ruff: noqa: F811 - fixtures
 
+import sys
+
 import pytest
 import trustme
 
@@ -26,8 +28,10 @@ NO_TLS_MESSAGE = "does not offer a secure connection"
 
 
 @pytest.fixture
-def untrusted_tls_flags(tmp_path):
+def untrusted_tls_flags(tmp_path, monkeypatch):
     """Server flags that enable TLS with a certificate from a new CA, which is saved as ca.pem."""
+    # Verify with OpenSSL, because the trust stores of Windows and macOS ignore SSL_CERT_FILE.
+    monkeypatch.setitem(sys.modules, "truststore", None)
     authority = trustme.CA()
     pem = tmp_path / "tls.pem"
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
