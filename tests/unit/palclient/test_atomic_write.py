@@ -395,6 +395,8 @@ def blocked_renames(monkeypatch):
     blocked_paths = []
 
     def block_twice(rename):
+        """Wrap ``rename`` so that its first two calls for each source fail as "file in use"."""
+
         def flaky_rename(source, target):
             if blocked_paths.count(source) < 2:
                 blocked_paths.append(source)

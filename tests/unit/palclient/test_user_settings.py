@@ -167,7 +167,11 @@ def test_tls_and_access_key_persist_in_owner_only_file(tmp_path, old_content, ke
     assert os.name == "nt" or path.stat().st_mode & 0o077 == 0
 
 
-def test_saved_settings_override_only_matching_site_settings(tmp_path):
+def test_settings_that_user_did_not_save_are_inherited_from_site_file(tmp_path):
+    """The site-wide INI file sets an access key, a CA file and a proxy.
+
+    The user enables TLS and then saves another access key. The site's other values still apply.
+    """
     site_ini = write_ini_file(tmp_path / "site", FULL_SETTINGS.replace(b"TLS=yes", b"TLS=no"))
     save_user_settings(tls=True)
     assert find_servername().access_key == parse_access_key("the-key-of-the-site")

@@ -611,6 +611,10 @@ def test_higher_term_resolves_conflict_between_two_masters() -> None:
 
 
 def test_grant_from_single_node_of_other_cluster_is_ignored() -> None:
+    """The primary's address leads to an unrelated cluster, whose master grants the seat.
+
+    The client must wait for its own master, the secondary, which is down for one second.
+    """
     triad = make_triad(
         master(term=99, cluster="other"), master(term=8), standby("secondary", term=8)
     )
@@ -623,6 +627,10 @@ def test_grant_from_single_node_of_other_cluster_is_ignored() -> None:
 
 
 def test_error_from_node_of_other_cluster_is_ignored() -> None:
+    """The primary's address leads to an unrelated cluster, whose master rejects the request.
+
+    The client must wait for its own master, the secondary, which is down for 0.6 s.
+    """
     triad = make_triad(
         denying_master(99, "bad-request", cluster="other"),
         master(term=8),
@@ -736,8 +744,11 @@ def test_request_sent_without_response_may_hold_seats(failure_kind: FailureKind)
     assert triad.progress.may_hold_seats
 
 
-def test_rejection_with_may_have_acted_flag_may_hold_seats() -> None:
-    """A deposed master may have stored the grant before it rejected the request."""
+def test_client_assumes_it_may_hold_seats_after_inconclusive_rejection() -> None:
+    """A deposed master may have stored the grant before it rejected the request.
+
+    It reports this with ``may_have_acted``, so that the client knows to check the seats in.
+    """
     deposed = NodeBehavior(
         term=7,
         rejection=problem_body("electing", master=None, may_have_acted=True),
@@ -901,6 +912,7 @@ def test_port_scan_skips_server_of_other_cluster() -> None:
     def serve_by_port(
         behavior: NodeBehavior, request: PendingRequest, _now: float
     ) -> ScriptedResponse:
+        """Grant immediately as an unrelated cluster on port 27000, and later as ours elsewhere."""
         if request.endpoint.port == 27000:
             return ScriptedResponse(
                 status=201, body={**sender_fields(cluster="other"), **grant_body("id-1")}

@@ -398,6 +398,10 @@ def test_generic_error_leaves_mastership_unknown(name: str, status: int) -> None
 def test_reply_is_current_unless_outdated_disputed_or_from_other_cluster(
     observations: list[Observation], *, expected: bool
 ) -> None:
+    """A denial from term 7 arrives after the client has seen the responses in ``observations``.
+
+    It must not be trusted if they show a later term, two masters in term 7, or another cluster ID.
+    """
     assert (
         is_current(
             topology_after(*observations),
@@ -466,7 +470,7 @@ def test_master_recovering_in_same_term_emits_no_event() -> None:
     assert events == []
 
 
-def test_cluster_replacement_calls_callback() -> None:
+def test_cluster_replaced_callback_runs_when_two_nodes_report_new_id() -> None:
     events: list[str] = []
     tracker = TopologyTracker(
         INITIAL_TOPOLOGY, nullcontext(), on_cluster_replaced=lambda: events.append("replaced")

@@ -97,7 +97,9 @@ def test_backoff_starts_at_failure_but_expired_key_is_retried_hourly():
     assert renewal_delay([make_line(days_left=-1)], failures=9, **slow_failure) == 10 * MINUTE_S
 
 
-def test_expiring_line_is_not_urgent_if_another_line_extends_it():
+def test_expiring_license_is_retried_hourly_unless_other_line_extends_it():
+    """A license line expires in three days, and the last attempt to renew it was refused."""
+    # Another line starts on that day, so daily attempts are enough.
     assert (
         renewal_delay(
             [make_line(days_left=3), make_line(days_left=30, starts_in_days=3)], outcome=REFUSED
@@ -118,12 +120,15 @@ def test_key_is_renewed_hourly_until_its_license_starts():
 
 
 def test_key_is_renewed_unless_all_lines_are_perpetual():
+    """``make_line()`` is a perpetual license line for F 1.0. A delay of ``inf`` means never."""
     assert renewal_delay([make_line()]) == inf
+    # A time-limited feature or version is renewed daily.
     assert (
         renewal_delay([make_line(), make_line(days_left=30, feature="G")], features=("F", "G"))
         == DAY_S
     )
     assert renewal_delay([make_line(), make_line(days_left=30, version="2.0")]) == DAY_S
+    # An expired feature is retried hourly.
     assert (
         renewal_delay([make_line(), make_line(days_left=-1, feature="G")], features=("F", "G"))
         == HOUR_S
@@ -140,14 +145,17 @@ def test_previously_issued_line_is_renewed_unless_now_perpetual():
 
 
 def test_renewal_is_hourly_only_if_feature_of_key_is_unlicensed():
-    # By default, the key is only for feature F.
+    """A license key is renewed daily, or hourly if one of its own features has no valid license."""
+    # The key is only for feature F, so an expired line for G does not matter.
     assert (
         renewal_delay(
             [make_line(days_left=-1, feature="G"), make_line(days_left=30)], outcome=REFUSED
         )
         == DAY_S
     )
+    # There is no license line for F.
     assert renewal_delay([]) == HOUR_S
+    # A key without features is missing nothing.
     assert renewal_delay([], features=()) == DAY_S
 
 
@@ -175,13 +183,17 @@ def test_key_is_renewed_hourly_for_90_days_after_one_feature_expires(
 
 def test_perpetual_key_is_renewed_if_other_feature_or_version_is_required():
     """The key covers F 1.0, but the user may have bought an add-on or upgrade for it."""
+    # The application requires F 1.0, so the key is never renewed.
     assert renewal_delay([make_line()], make_requirement()) == inf
+    # It requires a feature or version for which it has no license.
     assert (
         renewal_delay([make_line()], make_requirement("G"))
         == renewal_delay([make_line()], make_requirement(version="2.0"))
         == HOUR_S
     )
+    # It has G from another source, such as a floating seat.
     assert renewal_delay([make_line()], make_requirement("G", is_met=True)) == DAY_S
+    # It already has a perpetual license for G.
     assert (
         renewal_delay([make_line()], make_requirement("G", is_met=True, is_permanent=True)) == inf
     )
@@ -195,7 +207,11 @@ def test_newer_version_on_trial_triggers_one_immediate_renewal():
 
 
 def test_feature_covered_by_one_key_does_not_renew_unrelated_key():
-    # Key A is perpetual for F. It is tried for G only after key B's license has expired.
+    """Key A has a perpetual license for F 1.0, and key B provides what the application requires.
+
+    Each assertion checks when A is next renewed, in case it has been upgraded. ``inf`` means never.
+    """
+    # While B's 30-day license covers feature G, A is not renewed.
     keys = {
         make_key(): [make_line()],
         make_key("B", features=("G",)): [make_line(days_left=30, feature="G")],
@@ -206,13 +222,16 @@ def test_feature_covered_by_one_key_does_not_renew_unrelated_key():
         ]
         == inf
     )
+
+    # Once B's license has expired, A is tried hourly.
     assert (
         schedule_renewals(keys, NOW + 31 * DAY_S, remind_days=7, requirement=make_requirement("G"))[
             "A"
         ]
         == NOW + HOUR_S
     )
-    # It may provide a newer version of its own feature, though.
+
+    # If B provides a newer version of A's own feature, A is renewed daily.
     keys = {make_key(): [make_line()], make_key("B"): [make_line(days_left=14, version="2.0")]}
     assert (
         schedule_renewals(

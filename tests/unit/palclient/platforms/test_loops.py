@@ -16,13 +16,15 @@ def test_server_keeps_accepting_after_connection_resets(caplog):
             transport.write(b"hello")
             transport.close()
 
-    async def main():
+    async def read_greeting_after_resets():
+        """Start a server, reset 20 connections to it, and return what the next one receives."""
         async with await asyncio.get_running_loop().create_server(
             GreetingProtocol, "127.0.0.1", 0
         ) as server:
             address = server.sockets[0].getsockname()
             for _ in range(20):
                 with socket.create_connection(address) as sock:
+                    # With a linger time of zero, closing the socket sends a TCP reset.
                     sock.setsockopt(
                         socket.SOL_SOCKET, socket.SO_LINGER, struct.pack(LINGER_FORMAT, 1, 0)
                     )
@@ -33,7 +35,7 @@ def test_server_keeps_accepting_after_connection_resets(caplog):
             return greeting
 
     with asyncio.Runner(loop_factory=new_server_loop) as runner:
-        assert runner.run(main()) == b"hello"
+        assert runner.run(read_greeting_after_resets()) == b"hello"
     assert not caplog.records
 
 

@@ -143,6 +143,7 @@ def test_allow_group_change_permits_new_group_but_not_new_owner() -> None:
 
         with as_nobody():
             plan = plan_redirect(directory, to=NEW_TRIAD, allow_group_change=True)
+            # The preview warns about root's other.ini, but not about own.ini.
             assert [bool(outcome.warnings) for outcome in plan.foreseen()] == [True, False]
             root_outcome, nobody_outcome = plan.apply(journal=directory / "journal").outcomes
 

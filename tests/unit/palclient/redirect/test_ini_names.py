@@ -55,6 +55,10 @@ def test_check_ignores_files_with_other_names():
 
 
 def test_retry_applies_ini_name_only_to_files_found_by_search(capsys):
+    """``--only-failed`` retries the paths in an earlier report, here with ``--ini-name cam.ini``.
+
+    That filter skips a scan.ini that a search had found, but not one that the user had named.
+    """
     for machine in "abcd":
         write_file(f"{machine}/Cam.ini")
         write_file(f"{machine}/scan.ini", UNRELATED_INI)

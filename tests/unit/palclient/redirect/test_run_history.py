@@ -74,6 +74,10 @@ def test_cleanup_detects_repeated_kills_in_same_journal(tmp_path: Path) -> None:
 def test_undo_keeps_settings_saved_between_killed_run_and_rerun(
     tmp_path: Path, written: int
 ) -> None:
+    """A redirect is killed after ``written`` files, and is run again with the same journal.
+
+    Undoing both runs must not revert an edit that the application made between them.
+    """
     path = write_ini(tmp_path, "a.ini")
     journal = tmp_path / "journal"
     write_ini(tmp_path, "b.ini")
@@ -85,6 +89,7 @@ def test_undo_keeps_settings_saved_between_killed_run_and_rerun(
 
     assert len(undo_redirect(journal).of(Status.CHANGED)) == 2
     assert path.read_bytes() == saved_content
+    # A second undo finds both files already restored.
     assert len(undo_redirect(journal).of(Status.RIGHT)) == 2
 
 

@@ -292,7 +292,13 @@ def test_truncated_summary_still_names_possible_clients(run_redirect, arguments)
 
 @pytest.mark.parametrize("report", ["report.csv", "report.json"])
 def test_list_from_report_omits_unrelated_files_unless_only_those_remain(run_redirect, report):
+    """``--list REPORT`` redirects the files in a dry run's report.
+
+    The report marks odbc.ini as unrelated, because its Servername refers to a database.
+    """
+
     def preview_and_apply(directory):
+        """Save a dry run's report, redirect its files, and return (exit code, stdout, stderr)."""
         _, out, _ = run_redirect(directory, "--dry-run", "--json", "--report", "report.csv")
         Path("report.json").write_text(out)
         return run_redirect("--list", report)

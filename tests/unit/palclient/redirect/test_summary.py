@@ -163,6 +163,7 @@ def test_no_triad_warning_unless_three_servers_become_one(run_redirect, old, new
 
 @needs_symlinks
 def test_only_symlink_to_unsearched_directory_gets_warning(run_redirect):
+    """A search follows no directory links, so it warns about those that may hide client files."""
     write_file("mount/pc1/Cam.ini")
     Path("pcs").symlink_to("mount")
     outside = write_file("mount2/Cam.ini")
@@ -174,7 +175,9 @@ def test_only_symlink_to_unsearched_directory_gets_warning(run_redirect):
     (warning,) = lines_starting_with(run_redirect(), "warning")
     assert warning.startswith("warning: pcs/App was not searched")
     assert outside.read_text() == CLIENT_INI
+    # The JSON report has the warning as a note.
     assert len(json.loads(run_redirect("--check", "--json"))["notes"]) == 1
+    # Passing the link as an argument resolves the warning.
     assert "warning:" not in run_redirect("pcs/App")
 
 

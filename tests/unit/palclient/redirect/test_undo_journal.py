@@ -24,15 +24,17 @@ from tests.support.redirect_api import NEW_TRIAD, OLD_INI, write_ini
 from tests.support.systems import needs_posix
 
 
-def test_private_journal_lists_all_files_by_first_write(
+def test_journal_lists_all_files_up_front_and_is_private(
     tmp_path: Path, state_directory: Path
 ) -> None:
+    """A run may be killed at any time, so the undo journal must list files before they change."""
     for number in range(3):
         write_ini(tmp_path, f"{number}.ini")
     plan = plan_redirect(tmp_path, to=NEW_TRIAD)
     snapshots: list[list[str]] = []
 
     def snapshot_journal_targets(completed: int, total: int) -> None:
+        """Record the paths in the journal when the first INI file has been written."""
         del total
         if completed == 1:
             (journal,) = state_directory.rglob("*.jsonl")
@@ -92,6 +94,10 @@ def test_ctrl_c_while_writing_journal_leaves_no_journal(
 def test_rerun_continues_truncated_journal_and_undo_restores_all(
     tmp_path: Path, complete_lines: int
 ) -> None:
+    """A redirect is killed after ``complete_lines`` journal lines, and is then run again.
+
+    Both runs share the journal, so they must be listed as one run and be undone together.
+    """
     journal = tmp_path / "journal"
     for number in range(4):
         write_ini(tmp_path, f"{number}.ini", f"{OLD_INI}{number}")

@@ -17,7 +17,8 @@ def test_result_arriving_after_cancel_is_discarded():
     assert discarded == ["seat"]
 
 
-def test_result_arriving_before_cancel_is_discarded_once():
+def test_cancel_after_completion_passes_result_to_cleanup_callback_once():
+    """Nobody will use a canceled call's result, such as a seat, so the callback must release it."""
     discarded = []
     call = BackgroundCall(lambda: "seat", discarded.append)
     wait_until(lambda: call.is_done, "the call ends")

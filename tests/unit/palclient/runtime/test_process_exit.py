@@ -40,11 +40,14 @@ def test_exit_timeout_is_divided_among_clients(client_count: int) -> None:
     """A client with unreachable servers must not keep the others from checking in their seats."""
     owners = [FailingSeatOwner() for _ in range(client_count)]
     close_each(list[SeatOwner](owners))
+
+    # Each client is closed exactly once, with no more than the per-client timeout.
     timeouts_by_owner = [owner.timeouts_s for owner in owners]
     assert all(
         len(timeouts_s) == 1 and timeouts_s[0] <= OWNER_EXIT_TIMEOUT_S
         for timeouts_s in timeouts_by_owner
     )
+    # The first client gets no more than its share of the total.
     assert timeouts_by_owner[0][0] <= TOTAL_EXIT_TIMEOUT_S / client_count
 
 
