@@ -87,9 +87,11 @@ def test_report_log_and_debug_log_record_same_events(triad: InMemoryTriad) -> No
     call_master(triad, replace(CHECKOUT_A, id="b"))
     call_master(triad, replace(CHECKOUT_A, id="c"))
     call_master(triad, replace(CHECKOUT_A, id="d", queue=True))
+    # The queued checkout gets the freed seat, and then both remaining leases expire.
     call_master(triad, Return(ids=("a",)))
     call_master(triad, replace(CHECKOUT_A, id="d", queue=True))
     triad.advance(2 * TTL_WITH_MARGIN_S)
+
     expected_events = ["OUT", "OUT", "DENIED", "QUEUED", "IN", "DEQUEUED", "OUT", "IN", "IN"]
     events = [line for _, _, line in triad.report_lines if line["event"] != "CONNECTED"]
     debug_lines = [text for _, _, text in triad.debug_lines]
@@ -98,6 +100,7 @@ def test_report_log_and_debug_log_record_same_events(triad: InMemoryTriad) -> No
         text.partition(":")[0] for text in debug_lines if ': "RISK" ann@pc7' in text
     ] == expected_events
 
+    # The report log has the details as fields, and the debug log has the same reasons as text.
     granted = events[0]
     denied = events[2]
     expired = events[-1]
@@ -432,7 +435,11 @@ def test_checked_in_id_can_be_reused_after_tombstone_expires(triad: InMemoryTria
 def test_tombstones_expire_without_timer_ticks(
     triad: InMemoryTriad, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A busy node may get no tick for minutes. Imitate that by replacing ticks with requests."""
+    """A checked-in ID is rejected until its tombstone expires, even on a busy node.
+
+    Such a node may get no timer tick for minutes, so requests must also trigger the expiry.
+    """
+    # Replace every tick with a status request.
     handle = triad._handle
     request = ClientCall(token=-1, request=Status())
     monkeypatch.setattr(
@@ -471,6 +478,7 @@ def test_queue_position_survives_failover(triad: InMemoryTriad) -> None:
     assert response.status == 202
     assert response.body["position"] == 2
     assert response.body["of"] == 2
+    # The new master also knows the queued seat count, and rejects a poll that changes it.
     assert problem_name(call_master(triad, replace(second, count=1))) == "other-request"
 
     # "a" frees both seats. They go to the first in the queue, "b", before anyone else.
@@ -561,7 +569,7 @@ def test_queued_checkout_holds_no_seat_and_cannot_be_renewed(triad: InMemoryTria
 def test_freed_seats_go_to_queued_checkouts_in_arrival_order(
     triad: InMemoryTriad,
 ) -> None:
-    """The pool has two seats."""
+    """Checkout "a" holds both seats. "b" queues for one seat, and then "c" for two."""
     call_master(triad, replace(CHECKOUT_A, count=2))
     queued = call_master(triad, replace(CHECKOUT_A, id="b", queue=True))
     assert queued.status == 202
@@ -572,6 +580,7 @@ def test_freed_seats_go_to_queued_checkouts_in_arrival_order(
         call_master(triad, replace(CHECKOUT_A, id="c", count=2, queue=True)).body["position"] == 2
     )
 
+    # Once the seats are free, neither the newcomer "d" nor "c" can overtake "b".
     call_master(triad, Return(ids=("a",)))
     assert problem_name(call_master(triad, replace(CHECKOUT_A, id="d", count=1))) == "seats-taken"
     assert call_master(triad, replace(CHECKOUT_A, id="c", count=2, queue=True)).status == 202
@@ -582,11 +591,15 @@ def test_freed_seats_go_to_queued_checkouts_in_arrival_order(
 def test_queue_entry_is_removed_by_checkin_or_missed_polls(
     triad: InMemoryTriad,
 ) -> None:
+    # Take both seats, so that "b" and "c" are queued.
     call_master(triad, replace(CHECKOUT_A, count=2))
     for lease_id in ("b", "c"):
         call_master(triad, replace(CHECKOUT_A, id=lease_id, queue=True))
+
     call_master(triad, Return(ids=("b",)))
     assert pool_usage(triad)["queued"] == 1
+
+    # "c" misses three polls, plus the time allowed for a failover.
     triad.advance(3 * queue_poll_interval_s(TTL_S) + FAILOVER_S + HEARTBEAT_S)
     assert pool_usage(triad)["queued"] == 0
 
@@ -604,7 +617,7 @@ def test_different_checkout_with_id_of_queued_one_is_rejected(triad: InMemoryTri
 
 
 def test_new_master_starts_with_empty_table_in_flexnet_mode() -> None:
-    """Grants are not replicated, so a seat in use is granted again, with a higher ``seq``."""
+    """In this mode nothing is replicated, so a new master knows no earlier grants or check-ins."""
     triad = InMemoryTriad(features={"RISK": 1})
     for host in triad.hosts.values():
         host.config = replace(host.config, grants="flexnet")
@@ -615,6 +628,7 @@ def test_new_master_starts_with_empty_table_in_flexnet_mode() -> None:
     first = call_master(triad, CHECKOUT_A)
     assert first.status == 201
 
+    # Check in the ID "gone", which this master would reject from now on, and fail over.
     call_master(triad, Return(ids=("gone",)))
     triad.crash(PRIMARY)
     triad.advance_until_serving(TTL_S)
@@ -625,6 +639,7 @@ def test_new_master_starts_with_empty_table_in_flexnet_mode() -> None:
         "a": {"type": "urn:palclient:problem:lease-unknown", "status": 404, "code": -41}
     }
 
+    # The only seat is granted again, with a higher fencing token, so "a" cannot reclaim it.
     second = call_master(triad, replace(CHECKOUT_A, id="b"))
     assert second.status == 201
     assert second.body["seq"] == first_fencing_token(2) + 1
@@ -633,7 +648,7 @@ def test_new_master_starts_with_empty_table_in_flexnet_mode() -> None:
     )
 
     call_master(triad, Return(ids=("b",)))
-    # The check-in is lost too.
+    # The new master accepts "gone", because it never saw that check-in.
     assert call_master(triad, replace(CHECKOUT_A, id="gone")).status == 201
 
     # An orderly handover also loses the seats.

@@ -13,7 +13,11 @@ def test_inherited_leases_beyond_first_batch_also_expire(monkeypatch):
     assert master.seats_in_use() == {"A": 0}
 
 
-def test_late_scheduling_of_inherited_lease_keeps_its_renewal(monkeypatch):
+def test_renewal_after_restart_is_not_overwritten_by_expiry_scheduling(monkeypatch):
+    """After a restart, the master schedules the expiry of stored leases in batches, here of one.
+
+    A lease that is renewed before its batch is processed must keep its later expiry time.
+    """
     monkeypatch.setattr("palserver.licensing.term_state.MAX_EXPIRY_CHECKS", 1)
     master = DispatcherHarness("FEATURE A acme 1 permanent 2", ttl_s=120)
     master.checkout("a")

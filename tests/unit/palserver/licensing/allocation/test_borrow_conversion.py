@@ -21,6 +21,10 @@ def convert_to_borrow(master, borrow_id, *, replaces, for_s=DAY_S, **fields):
 
 @pytest.mark.parametrize("options", ["", "MAX 1 A USER ann", "LINGER A 600"])
 def test_lease_converts_to_borrow_ahead_of_queued_checkout(options):
+    """Ann borrows the only seat, which she already holds, while Bob is queued for it.
+
+    The seat must not become free for Bob until her one-day borrow period has ended.
+    """
     master = DispatcherHarness(ONE_SEAT, options)
     assert master.checkout("held", holder="ann") == 201
     assert master.checkout("waits", holder="bob", queue=True) == 202
@@ -35,8 +39,8 @@ def test_lease_converts_to_borrow_ahead_of_queued_checkout(options):
     assert convert_to_borrow(master, "loan", replaces="held") == (200, "held")
     assert master.renew("held") == []
 
+    # A late check-in of the old lease does not free the borrowed seat.
     master.checkin("held")
-    # The seat stays borrowed for one day.
     master.advance(DAY_S / 2)
     assert master.seats_in_use() == {"A": 1}
 
@@ -64,10 +68,12 @@ def test_denied_borrow_leaves_lease_intact(lines, options, problem):
 
 
 def test_conversion_swaps_seat_for_borrowable_one_if_free():
+    """Only one of two seats allows borrowing. Ann holds the other, and moves when she borrows."""
     lines = "INCREMENT A acme 1.0 permanent 1 SIGN=AB\n" + ONE_SEAT.replace("FEATURE", "INCREMENT")
     master = DispatcherHarness(lines, options="MAX 1 A USER ann")
     master.checkout("held", holder="ann")
     assert convert_to_borrow(master, "loan", replaces="held") == (201, "held")
+    # Bob gets the seat that she left, and cannot borrow it.
     assert master.checkout("other", holder="bob") == 201
     assert convert_to_borrow(master, "second", replaces="other", holder="bob") == (
         "seats-taken",
@@ -95,6 +101,7 @@ def test_group_members_keep_seat_during_and_after_borrow(converted_id, borrow_en
     assert master.checkout("b", holder="ann") == 201
     assert master.checkout("c", holder="ann") == 201
 
+    # One lease is converted to a borrowed seat, with the ID "first".
     member_ids = [lease_id for lease_id in "abc" if lease_id != converted_id]
     assert convert_to_borrow(master, "first", replaces=converted_id, for_s=60) == (
         201,
@@ -103,9 +110,10 @@ def test_group_members_keep_seat_during_and_after_borrow(converted_id, borrow_en
 
     if restart:
         master.restart()
-    # Extend the borrow period.
+    # Extend the borrow period, under the new ID "loan".
     assert convert_to_borrow(master, "loan", replaces="first", for_s=120) == (201, "first")
     assert master.renew(*"abc") == member_ids
+    # A new checkout cannot share a borrowed seat, and a second seat would exceed Ann's limit.
     assert master.checkout("desk", holder="ann@desk") == "over-max"
 
     # End the borrow by check-in, expiry or conversion back to a lease.
@@ -152,7 +160,10 @@ def test_seat_shared_with_other_user_or_host_cannot_be_borrowed(other_holder):
 
 @pytest.mark.parametrize("dup_group", ["UHD", "D"])
 def test_seat_shared_by_display_can_be_borrowed_only_when_unshared(dup_group):
-    """A borrowed seat works on any display, so a second display could use it with the group."""
+    """Two leases share the only seat because they run on the same display.
+
+    A borrowed seat works on any display, so borrowing it now would let two displays use one seat.
+    """
     master = DispatcherHarness(ONE_SEAT.replace("SIGN", f"DUP_GROUP={dup_group} SIGN"))
     assert master.checkout("held", holder="ann@pc@:0") == 201
     assert master.checkout("guest", holder="ann@pc@:0") == 201
@@ -201,6 +212,11 @@ def test_shared_seat_is_not_borrowed_if_its_line_is_unsuitable(terms, version):
 def test_shared_seat_is_borrowed_unless_free_seat_lasts_longer(
     one_day_terms, is_full, expected_replaced, expected_days
 ):
+    """Ann wants to borrow for nine days, but the seat that her two leases share allows only one.
+
+    She gets the second seat for all nine days, and keeps her leases. If Bob has taken it
+    (``is_full``), her lease "held" is converted instead, for one day.
+    """
     lines = [f"INCREMENT A acme 1.0 {one_day_terms}", "INCREMENT A acme 1.0 permanent 1 BORROW=720"]
     master = DispatcherHarness("".join(f"{line} DUP_GROUP=U SIGN=AB\n" for line in lines))
     assert master.checkout("held", holder="ann") == 201
@@ -320,6 +336,11 @@ def test_extension_under_stricter_options_keeps_original_expiry():
 
 @pytest.mark.parametrize("options", ["", "MAX 1 A USER ann", "LINGER A 600", "BORROW_LOWWATER A 1"])
 def test_borrow_converts_to_lease_ahead_of_queued_checkout(options):
+    """Ann has borrowed the only seat, and Bob is queued for it.
+
+    Her checkout with ``replaces`` returns the seat and leases it in one step, so Bob cannot take
+    it.
+    """
     master = DispatcherHarness(ONE_SEAT)
     master.checkout("loan", holder="ann", for_s=DAY_S)
     master.reread(ONE_SEAT, options)
@@ -336,6 +357,8 @@ def test_borrow_converts_to_lease_ahead_of_queued_checkout(options):
 
     # A delayed duplicate of the borrow request is rejected.
     assert master.checkout("loan", holder="ann", for_s=DAY_S) == "id-returned"
+
+    # Unlike the borrowed seat, the lease expires within minutes unless it is renewed.
     master.advance(700)
     assert master.seats_in_use() == {"A": 0}
 
@@ -343,9 +366,13 @@ def test_borrow_converts_to_lease_ahead_of_queued_checkout(options):
 @pytest.mark.parametrize("lines", [ONE_SEAT, TWO_SEATS_SHARED_BY_USER])
 @pytest.mark.parametrize("borrow_arrived", [True, False])
 def test_lease_cancels_borrow_whether_or_not_request_arrived(lines, borrow_arrived):
-    """A client that got no response to its borrow request converts it back to a lease."""
+    """A client tries to borrow its leased seat, gets no response, and cancels the attempt.
+
+    It does so by checking out its lease "held" again, as a replacement for the borrow ID "loan".
+    """
     master = DispatcherHarness(lines)
     master.checkout("held")
+    # This second lease shares the seat if the license allows it, and is denied otherwise.
     master.checkout("guest")
     if borrow_arrived:
         assert convert_to_borrow(master, "loan", replaces="held")[0] == 201

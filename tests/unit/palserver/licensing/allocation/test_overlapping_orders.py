@@ -113,9 +113,11 @@ def test_relocated_group_keeps_sharing_its_seat(restart):
 
     if restart:
         master.restart()
+    # Ann's new seat does not cover 2.0, but another 1.0 checkout can share it.
     assert master.checkout("ann's new", holder="ann", version="2.0") == "seats-taken"
     assert master.checkout("c", holder="ann", version="1.0") == 201
 
+    # Her last checkout keeps the seat in use.
     master.checkin("a", "c")
     assert master.renew("b") == ["b"]
     assert master.seats_in_use() == {"A": 2}
@@ -198,7 +200,10 @@ def test_borrowed_seat_is_relocated_only_if_its_members_can_move(v1_line, member
 
 
 def test_member_of_relocated_borrowed_seat_expires_with_new_line():
-    """Bob pushes Ann's borrowed seat, which lease "b" shares, to a line that lasts two days."""
+    """Ann's leases share the only 2.0 seat, and she converts lease "a" to a borrowed seat.
+
+    Bob needs 2.0, so she is moved to a 1.0 line that lasts two days. Lease "b" must expire with it.
+    """
     master = MultiLicenseHarness(
         [f"{TEN_SHARED_V1_SEATS} BORROW", f"{ONE_SHARED_V2_SEAT} BORROW"],
         ttl_s=9 * DAY_S,
@@ -213,6 +218,7 @@ def test_member_of_relocated_borrowed_seat_expires_with_new_line():
     assert master.checkout("desk", holder="ann@desk", version="1.0") == 201
     assert master.seats_in_use() == {"A": 3}
 
+    # Lease "b" keeps Ann's seat in use until the 1.0 line expires.
     for released_id in ("desk", "loan"):
         master.checkin(released_id)
         assert master.seats_in_use() == {"A": 2}
@@ -298,8 +304,10 @@ def test_holder_is_relocated_to_add_on_to_free_upgrade_seats():
 
 
 def test_only_order_with_borrow_keyword_can_be_borrowed():
+    """Two orders overlap for ten seats in total. Only the two-seat order allows borrowing."""
     files = [TEN_V1_SEATS, f"{TWO_V2_SEATS} BORROW=48"]
     master = MultiLicenseHarness(files)
+    # Borrowing for five days from January 1 is capped at that order's 48 hours.
     assert master.checkout("a", for_s=5 * DAY_S) == 201
     assert master.last_response["borrowed_until"].startswith("2030-01-03")
     assert master.checkout_until_denied(for_s=DAY_S) == 1
@@ -309,6 +317,7 @@ def test_only_order_with_borrow_keyword_can_be_borrowed():
     assert master.checkout("lease") == 201
     assert master.checkout("loan", for_s=DAY_S, replaces="lease") == "seats-taken"
     assert master.checkout_until_denied(for_s=DAY_S) == 0
+    # Of 13 seats, two are borrowed and one is leased.
     assert master.checkout_until_denied() == 10
 
 
@@ -391,13 +400,18 @@ def test_overdraft_is_used_before_order_that_cannot_share_seats(dup_group, expec
 
 
 def test_component_gets_most_seats_of_any_overlapping_package():
-    """Two orders of package S overlap: 2 x (four A 1.0, one B) and 3 x (one A 2.0, one C)."""
+    """Each feature gets the larger of two orders' seat counts, rather than their sum.
+
+    One order has two packages S, each with four seats of A 1.0 and one of B. The other has three,
+    each with one seat of A 2.0 and one of C.
+    """
     master = MultiLicenseHarness(
         [
             package_lines("A:1.0:4 B", "30-jun-2030", count=2),
             package_lines("A:2.0 C", "permanent", count=3),
         ]
     )
+    # A has eight seats in total, of which three can run 2.0.
     assert master.checkout_until_denied(version="2.0") == 3
     assert master.checkout_until_denied(feature="A") == 5
     assert master.checkout_until_denied(feature="B") == 2
@@ -482,6 +496,10 @@ def test_preferred_suite_is_used_when_standalone_line_is_full():
 
 
 def test_free_suite_seat_is_used_instead_of_relocating_holder():
+    """Ann runs 1.0 on the only standalone 2.0 seat, and Bob needs 2.0.
+
+    She could be moved to a 1.0 seat, but suite S also includes A 2.0, so he gets its free seat.
+    """
     preferred_order, other_order = (
         "FEATURE A acme 2.0 permanent 1",
         "FEATURE A acme 1.0 1-feb-2030 2",
@@ -542,7 +560,8 @@ def test_random_checkouts_agree_with_brute_force_search(with_borrowing):
     """No grant may exceed the license. Without borrowing, every feasible checkout is granted."""
     rng = Random(1)
     for _ in range(80):
-        kinds = [True] * rng.randint(2, 3) + [False] * rng.randint(0, 2)
+        # Generate two or three overlapping orders, and up to two add-ons.
+        is_order_flags = [True] * rng.randint(2, 3) + [False] * rng.randint(0, 2)
         lines = [
             LicenseLine(
                 version=rng.randint(1, 3),
@@ -550,12 +569,14 @@ def test_random_checkouts_agree_with_brute_force_search(with_borrowing):
                 seats=rng.randint(1, 2),
                 is_order=is_order,
             )
-            for is_order in kinds
+            for is_order in is_order_flags
         ]
         master = MultiLicenseHarness(
             [format_license_line(line, serial) for serial, line in enumerate(lines)]
         )
-        held = {}
+
+        # Check seats in and out at random.
+        held = {}  # Lease ID -> (version, is_borrow).
         for step in range(25):
             if held and rng.random() < 0.3:
                 master.checkin(lease_id := rng.choice(sorted(held)))

@@ -85,7 +85,11 @@ def test_line_inserted_before_held_line_is_usable_immediately(dup_group):
 
 
 def test_chain_of_relocations_frees_highest_version_seat():
-    """When the version 2 seat is freed, both remaining holders must move down one line."""
+    """There is one seat each for versions 2, 3 and 4.5, and a seat also covers older versions.
+
+    Three leases fill them in that order. After the first is checked in, the other two must each
+    move down one seat to make room for a checkout of version 4.
+    """
     master = DispatcherHarness(
         join_lines("INCREMENT A acme 2 permanent 1", ONE_V3_SEAT, ONE_V4_5_SEAT)
     )
@@ -112,6 +116,7 @@ def test_holders_swap_seats_so_that_one_can_borrow():
     master = DispatcherHarness(join_lines(ONE_V3_SEAT + " BORROW", ONE_V3_SEAT))
     assert master.checkout("1", holder="ann") == 201
     assert master.checkout("2", holder="bob") == 201
+    # Ann converts her lease "1" to a seat that is borrowed for 60 s.
     assert master.checkout("3", holder="ann", for_s=60, replaces="1") == 201
 
     master.restart()
@@ -121,7 +126,11 @@ def test_holders_swap_seats_so_that_one_can_borrow():
 
 @pytest.mark.parametrize("replaces", ["", "held"])
 def test_borrow_period_is_capped_by_expiry_of_assigned_line(replaces):
-    """The first borrower gets the permanent seat, and the second one that lasts two days."""
+    """On January 1, Ann and Bob each ask to borrow a seat for 25 days.
+
+    Ann gets the permanent seat, whether or not it ``replaces`` her lease. Bob gets one whose
+    license expires after January 2, which shortens his period.
+    """
     master = DispatcherHarness(
         join_lines("INCREMENT A acme 3 2-jan-2030 2 BORROW=720", ONE_V3_SEAT + " BORROW=720")
     )
@@ -261,6 +270,10 @@ def test_display_group_from_older_release_is_shared_only_on_its_host():
 
 @pytest.mark.parametrize("options", ["", "RESERVE 1 A USER eve"])
 def test_new_checkout_cannot_skip_queue_while_older_seats_are_free(options):
+    """A freed 4.5 seat goes to the queued checkout, although the pool has spare 3.0 seats.
+
+    If ``options`` reserves a seat for someone else, the license has an extra 4.5 seat for that.
+    """
     master = DispatcherHarness(
         join_lines(ONE_V3_SEAT, ONE_V3_SEAT, ONE_V4_5_SEAT, ONE_V4_5_SEAT if options else ""),
         options,

@@ -83,11 +83,14 @@ def test_group_is_renamed_when_it_moves_to_another_line():
     v1_line, v2_line = master.config.lines["A"]
     v1_group = group_name("A", v1_line, {"user": "ann", "host": "pc"})
     v2_group = group_name("A", v2_line, {"user": "ann", "host": "pc"})
+
+    # Ann's checkouts form a group that shares one seat. Starting 2.0 moves it to the 2.0 line.
     assert master.checkout("1.0", holder="ann", version="1.0") == 201
     assert master.checkout("1.0 b", holder="ann", version="1.0") == 201
     assert master.checkout("2.0", holder="ann", version="2.0") == 201
     assert {seat.grant.group for seat in master.table.held_checkouts()} == {v2_group}
 
+    # She closes 2.0, and Bob's checkout moves the group back to the 1.0 line.
     master.checkin("2.0")
     assert master.checkout("bob", holder="bob", version="2.0") == 201
     assert {master.table.first_seat(lease_id).grant.group for lease_id in ("1.0", "1.0 b")} == {
@@ -164,6 +167,10 @@ def test_group_upgrades_only_seats_that_run_newer_version(direction):
 
 
 def test_large_group_upgrades_without_rewriting_each_member():
+    """All users share one seat, which moves to the 2.0 line when the first of them starts 2.0.
+
+    The size of that write to the seat table must not grow with the number of users.
+    """
     terms = "DUP_GROUP=SITE"
     master = MultiLicenseHarness(
         [
@@ -192,6 +199,10 @@ def test_large_group_upgrades_without_rewriting_each_member():
     ],
 )
 def test_seat_is_still_shared_after_its_line_is_renewed(renewed_line, restart):
+    """The license has one seat, which checkouts by the same user and host share.
+
+    A checkout made after the license is replaced must share it with one that was made before.
+    """
     master = MultiLicenseHarness([license_line("1.0", seats=1)])
     assert master.checkout("1", version="1.0") == 201
 
@@ -217,9 +228,11 @@ def test_seat_shared_by_user_cannot_be_joined_by_host():
 
 
 def test_shared_seat_can_be_joined_again_after_borrow_ends():
+    """One user's checkouts share the only seat, but no new one can join while it is borrowed."""
     master = MultiLicenseHarness([license_line("1.0", seats=1, terms="DUP_GROUP=UH BORROW")])
     assert master.checkout("a") == 201
     assert master.checkout("b") == 201
+    # Convert lease "a" to a seat that is borrowed for 60 s.
     assert master.checkout("loan", for_s=60, replaces="a") == 201
     assert master.checkout("c") == SEATS_TAKEN
 
@@ -329,7 +342,11 @@ def test_suite_seat_is_not_swapped_for_one_missing_component_in_use():
 @pytest.mark.parametrize("replaces", ["", "held"])
 @pytest.mark.parametrize("terms", ["", "DUP_GROUP=UH"])
 def test_renumbered_borrowed_seat_cannot_be_borrowed_twice(terms, replaces):
-    """Only the add-on's seat can be borrowed. A larger first line changes that seat's number."""
+    """Bob borrows the only borrowable seat. Then the license grows, which renumbers that seat.
+
+    Ann must not be able to borrow until he returns it, whether she requests a new seat or converts
+    her lease (``replaces``).
+    """
     add_on = license_line("1.0", seats=1, terms=f"{terms} BORROW", kind="INCREMENT")
     master = MultiLicenseHarness([license_line("1.0", seats=3, terms=terms), add_on])
     assert master.checkout("first", holder="bob", for_s=DAY_S) == 201

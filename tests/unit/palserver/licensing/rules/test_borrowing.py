@@ -38,6 +38,10 @@ class TriadBorrowClient:
     def __init__(
         self, *, lines: tuple[PoolLicenseLine, ...] = (), grants: str = "replicated"
     ) -> None:
+        """Start a triad with two seats of RISK, and wait until it has a master.
+
+        ``lines`` are the feature's license lines, and ``grants`` is the replication mode.
+        """
         self.triad = InMemoryTriad(features={"RISK": 2})
         for host in self.triad.hosts.values():
             licensed = {"RISK": lines} if lines else {}

@@ -100,10 +100,14 @@ def test_group_max_counts_seats_of_all_members() -> None:
     )
     assert master.checkout("1", holder="bob") == 201
     assert master.checkout("2", holder="ann") == 201
+
+    # Ann has reached her personal limit of one seat.
     assert master.checkout("3", holder="ann") == "over-max"
     assert master.last_response["code"] == OVER_MAX
     assert master.last_response["in_use"] == 1
     assert master.last_response["total"] == 1
+
+    # Bob holds only one seat, but with Ann's, the group has reached its limit of two.
     assert master.checkout("4", holder="bob") == "over-max"
     assert master.last_response["in_use"] == 2
 
@@ -225,13 +229,17 @@ def test_new_access_rules_deny_checkouts_but_keep_existing_leases() -> None:
 
 
 def test_checkout_blocked_by_max_or_reserve_does_not_block_queue() -> None:
+    """Later checkouts are granted (201) ahead of those that a rule keeps queued (202)."""
     client = TriadCheckoutClient("RESERVE 1 RISK USER ann", "MAX 1 RISK USER bob", seats=3)
     assert client.checkout("1", holder="bob", queue=True) == 201
+    # Bob is at his limit, so Carl overtakes him.
     assert client.checkout("2", holder="bob", queue=True) == 202
     assert client.checkout("3", holder="carl", queue=True) == 201
+    # The last seat is reserved for Ann, so she overtakes Dora.
     assert client.checkout("4", holder="dora", queue=True) == 202
     assert client.checkout("5", holder="ann", queue=True) == 201
 
+    # Carl's seat goes to Dora, although Bob has waited longer.
     client.checkin("3")
     assert client.checkout("2", holder="bob", queue=True) == 202
     assert client.checkout("4", holder="dora", queue=True) == 201
@@ -265,27 +273,31 @@ def test_poll_of_full_pool_evaluates_only_that_clients_quotas(
 
 
 def test_checked_in_seat_lingers_for_same_user_and_host() -> None:
-    """For two seconds, only the last holder can check the seat out. It cannot be renewed."""
+    """LINGER reserves a checked-in seat for its last holder, here for two seconds."""
     client = TriadCheckoutClient("LINGER RISK 2", seats=1)
     assert client.checkout("1", holder="ann@pc1") == 201
     assert client.checkin("1").body["results"] == {"1": True}
     assert client.pool_usage["in_use"] == 1
     assert client.pool_usage["holders"] == []
 
+    # The usage report shows the remaining time.
     client.triad.advance(0.5)
     (seat,) = client.pool_usage["lingering"]
     assert seat["linger_s"] == pytest.approx(1.5, abs=0.1)
     assert seat["linger_total_s"] == 2
 
+    # The old lease is gone, and only Ann on the same host can check the seat out again.
     renewed: Any = client.request(Renew(ids=("1",))).body["results"]
     assert renewed["1"]["code"] == LEASE_UNKNOWN
     assert client.checkout("2", holder="ann@pc2") == SEATS_TAKEN
     assert client.checkout("3", holder="ann@pc1") == 201
 
+    # Another check-in restarts the two seconds.
     client.checkin("3")
     client.triad.advance(1.9)
     assert client.checkout("4", holder="bob") == SEATS_TAKEN
 
+    # Then the seat is freed, without being logged as an expired lease.
     client.triad.advance(0.2)
     assert client.checkout("5", holder="bob") == 201
     assert not [line for _, _, line in client.triad.debug_lines if "EXPIRED" in line]

@@ -8,7 +8,10 @@ THREE_SEATS_EXPIRING_TODAY = "INCREMENT A acme 1 1-jan-2030 3\n"
 
 
 def test_removed_id_is_rejected_for_one_week_across_restarts():
-    """The seat is freed despite LINGER, and restarts do not prolong the ID's tombstone."""
+    """An administrator removes Ann's checkout, which frees its seat immediately despite LINGER.
+
+    Her client must not be able to get the seat back by retrying with the same checkout ID.
+    """
     master = DispatcherHarness("FEATURE A acme 1 permanent 3", options="LINGER A 60")
     for holder in ("ann@pc", "ann@lab", "bob@pc"):
         master.checkout(holder, holder=holder)
@@ -21,6 +24,8 @@ def test_removed_id_is_rejected_for_one_week_across_restarts():
         master.restart()
         master.advance(DAY_S)
         assert master.checkout("ann@pc", holder="ann") == "id-returned"
+
+    # The record that blocks the ID expires after that week. Restarts have not prolonged it.
     master.advance(60)
     assert not list(master.table.held_checkouts())
 

@@ -60,6 +60,7 @@ def checkout_request(
     for_s: float = 0.0,
     queue: bool = False,
 ) -> Checkout:
+    """Build a checkout request. A nonzero ``for_s`` borrows the seats for that many seconds."""
     return Checkout(
         id=lease_id,
         feature=FEATURE,
@@ -87,9 +88,13 @@ def verified_counts(triad: InMemoryTriad) -> SeatCounts:
     assert service is not None
     running = service.state.get_seat_counts()
     assert running is not None
+
+    # Count the same table from scratch.
     scanned = HeldSeatCounts(running.rules, running._table)
     while not scanned.is_complete:
         scanned.count_next_batch()
+
+    # Compare the quota usage, and the reserved, borrowed and lingering seats.
     assert running._held_by_quota == scanned._held_by_quota
     assert (
         running.reservations(FEATURE).unused_by_line()
@@ -98,6 +103,7 @@ def verified_counts(triad: InMemoryTriad) -> SeatCounts:
     borrowed = sum(bool(seat.grant.borrowed_until) for seat in running._table.held_seats(FEATURE))
     assert running._table.count_borrowed(FEATURE) == borrowed
     assert running._lingering == scanned._lingering
+
     # Read each user's usage from the last MAX rule that applies to that user.
     limits = [running.rules.get_quotas(FEATURE, holder).limits[-1] for holder in (ANN, BOB, CARL)]
     ann, bob, carl = (running.count_toward_limit(FEATURE, limit, requester={}) for limit in limits)
@@ -146,6 +152,10 @@ def test_counts_are_rebuilt_after_failover_and_disk_wipe() -> None:
 
 
 def test_counts_are_rebuilt_after_options_reload() -> None:
+    """The master counts held seats per MAX rule, so new rules require a recount.
+
+    Ann, Bob and Carl use pc1, pc2 and pc3. Each count is for the last rule that matches the user.
+    """
     triad = make_triad(b"MAX 9 RISK USER ann\nMAX 9 RISK HOST pc2\nMAX 9 RISK HOST pc3\n")
     assert send(triad, checkout_request("1", ANN)) == 201
     assert send(triad, checkout_request("2", BOB)) == 201
@@ -211,19 +221,20 @@ def test_seats_are_counted_only_for_rules_that_need_it(options: bytes, *, expect
 
 @pytest.mark.parametrize("seed", range(4))
 def test_running_counts_match_table_scan_after_random_operations(seed: int) -> None:
+    """The master updates its seat counts incrementally. They must never drift from its table."""
     rng = Random(seed)
     triad = make_triad()
     granted = 0
     for number in range(80):
         holder = rng.choice((ANN, BOB, CARL))
-        for_s = rng.choice((0.0, 0.0, 2.0))
+        borrow_s = rng.choice((0.0, 0.0, 2.0))
         earlier_id = str(rng.randrange(number + 1))
         action = rng.choice(
             ("checkout", "checkout", "checkout", "retry", "return", "wait", "crash")
         )
         if action == "checkout":
             request = checkout_request(
-                str(number), holder, count=rng.randint(1, 3), for_s=for_s, queue=not for_s
+                str(number), holder, count=rng.randint(1, 3), for_s=borrow_s, queue=not borrow_s
             )
             granted += send(triad, request) == 201
         elif action == "retry":
@@ -233,11 +244,14 @@ def test_running_counts_match_table_scan_after_random_operations(seed: int) -> N
         elif action == "wait":
             triad.advance(rng.random() * TTL_S)
         elif number % 4 == 0:
+            # Only a quarter of the "crash" actions run: fail over, then restart the old master.
             master = triad.advance_until_serving(5.0)
             triad.crash(master)
             triad.advance_until_serving(5.0)
             triad.start(master)
             triad._handle(master, ReloadOptions(options=read_options_file(OPTIONS)))
             triad.advance(1.0)
+        # This asserts that the counts match a fresh scan.
         verified_counts(triad)
+    # Make sure that the run was not trivial.
     assert granted > 5

@@ -55,8 +55,8 @@ def test_member_inherits_shared_seat_when_owner_expires():
     assert master.checkout("3", holder="bob") == 201
 
 
-def test_sharing_checkout_bypasses_queue_and_max():
-    """It needs no additional seat."""
+def test_shared_seat_bypasses_queue_and_max_and_lingers_after_last_checkin():
+    """Ann's checkouts share one seat, so neither her limit nor the queue blocks them."""
     master = DispatcherHarness(
         "FEATURE A acme 1.0 permanent 1 DUP_GROUP=U", options="MAX 1 A USER ann\nLINGER A 30"
     )
@@ -116,14 +116,16 @@ def test_package_components_have_own_versions_and_multiplied_counts():
 
 
 def test_component_holds_suite_seat_for_life_of_its_lease():
-    """Suite S has one seat for A or B. A also has a standalone seat, which Eve gets."""
+    """Suite S has one seat for components A and B. While Ann uses it for A, Bob cannot get B."""
     master = DispatcherHarness(
         suite_license("1") + "\nINCREMENT A acme 1.0 permanent 1", options="EXCLUDE S USER eve"
     )
+    # Eve is excluded from the suite. She takes A's standalone seat, which leaves Ann the suite's.
     assert master.checkout("own", holder="eve") == 201
     assert master.checkout("1", holder="ann") == 201
     assert master.checkout("e", holder="eve", feature="B", queue=True) == "excluded"
 
+    # Renewing Ann's lease also keeps the suite's seat beyond the 120 s TTL.
     master.restart()
     for _ in range(3):
         master.advance(100)
@@ -181,6 +183,7 @@ def test_usage_is_sum_of_each_users_largest_checkout(seed):
         roll = rng.random()
         released_ids = rng.sample(list(held), min(len(held), rng.randint(1, 3)))
         if roll < 0.7:
+            # A checkout must be granted exactly if the model has room for it.
             checkout = (rng.choice("xyz"), rng.choice("SAB"), rng.randint(1, 3))
             released_ids = []
             fits = expected_usage([*held.values(), checkout])["S"] <= 5
@@ -194,17 +197,21 @@ def test_usage_is_sum_of_each_users_largest_checkout(seed):
             master.renew(*held.keys() - released_ids)
             master.advance(100)
         else:
+            # An administrator removes user x's checkouts of A, and the server restarts.
             master.remove("A", user="x")
             released_ids = [
                 held_id for held_id, checkout in held.items() if checkout[:2] == ("x", "A")
             ]
             master.restart()
+
+        # The server and the model must agree on the live leases and on the seats in use.
         held = {
             held_id: checkout for held_id, checkout in held.items() if held_id not in released_ids
         }
         assert master.renew(*held, *released_ids) == list(held)
         assert master.seats_in_use() == expected_usage(held.values())
 
+    # Adding up the logged checkouts and check-ins must give the same usage.
     logged = dict.fromkeys("SAB", 0)
     for event in master.usage_events:
         seats = event.details.get("seats", event.checkout.count)
