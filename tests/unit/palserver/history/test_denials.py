@@ -77,9 +77,12 @@ def test_flood_of_distinct_names_is_capped_per_address(field):
     other_denial = make_event(user="bob", address="10.0.0.2")
     logged, counted = aggregate([*flood[:4_000], (40, other_denial), *flood[4_000:]])
     assert other_denial in logged
+    # No denial is lost, but those over the limit are merged. The small margins below allow for Bob,
+    # the merged entries, and the rate limit refilling during the flood.
     assert total_denials(logged) == len(counted) == 5_001
     assert len(logged) <= MAX_NEW_GROUPS + 4
 
+    # The usage statistics are capped too: their rows, and their count of unserved jobs.
     rows = Counter((entry.feature, entry.user) for entry in counted)
     assert len(rows) <= MAX_NEW_GROUPS + 3
     assert sum(entry.no_seat for entry in counted) <= MAX_NEW_GROUPS + 3
@@ -91,6 +94,11 @@ def test_flood_of_distinct_names_is_capped_per_address(field):
 
 
 def test_flood_of_queued_users_is_capped_but_totals_stay_exact():
+    """1,000 users at one address join the queue and give up.
+
+    The statistics merge those over the limit under one name, but still count each as queued and as
+    unserved (``no_seat``).
+    """
     steps = ("QUEUED", ""), ("DEQUEUED", "GIVEN UP")
     _, counted = aggregate(
         (0, make_event(kind, user=f"x{number}", reason=reason))
@@ -102,17 +110,22 @@ def test_flood_of_queued_users_is_capped_but_totals_stay_exact():
     assert sum(entry.no_seat for entry in counted) == 1_000
 
 
-def test_no_seat_counts_each_job_that_more_seats_would_have_served():
-    """Each process is one job. Jobs that got a seat or were blocked by a rule do not count."""
+def test_statistics_count_each_job_that_more_seats_would_have_served():
+    """Each process is one job, which is flagged ``no_seat`` once if the pool was too small."""
     events = [
+        # 500 processes are denied twice each.
         *(make_event(user="jobs", pid=pid) for pid in range(500) for _ in range(2)),
+        # Denied, and then gives up in the queue: counted once.
         make_event(user="both"),
         make_event("QUEUED", user="both"),
         make_event("DEQUEUED", user="both", reason="GIVEN UP"),
+        # Stops polling in the queue: counted.
         make_event("QUEUED", user="died"),
         make_event("DEQUEUED", user="died", reason="SILENT"),
+        # Gets a seat after waiting: not counted.
         make_event("QUEUED", user="served"),
         make_event("DEQUEUED", user="served"),
+        # Blocked by access rules: not counted.
         make_event("QUEUED", "over-max", user="capped"),
         make_event("DEQUEUED", user="capped", reason="GIVEN UP"),
         make_event(problem="excluded", user="eve"),

@@ -25,10 +25,16 @@ def approx_hours(hours):
 @pytest.mark.parametrize("restart", [False, True])
 @pytest.mark.parametrize("jump_s", [700 * DAY_S, 11 * DAY_S, -2 * YEAR_S])
 def test_corrected_clock_jump_loses_no_seats_or_history(server, jump_s, restart):
+    """The system clock is wrong by ``jump_s`` for about five hours, and is then corrected.
+
+    Neither the two borrowed seats nor the lease may expire, and usage must keep its true dates.
+    """
     server.start().checkout("loan", count=2, for_s=10 * DAY_S)
     server.checkout("lease")
     server.advance(HOUR_S)
     days_before_jump = server.seat_hours_by_day().keys()
+
+    # While the clock is wrong, the server warns and keeps all seats.
     server.set_clock_offset(jump_s)
     if restart:
         server.stop()
@@ -41,6 +47,7 @@ def test_corrected_clock_jump_loses_no_seats_or_history(server, jump_s, restart)
     assert server.renew("lease") == ["lease"]
     assert server.seats_in_use() == 3
 
+    # The correction clears the warning, and the history has no days from the wrong clock.
     server.set_clock_offset(0)
     assert server.warnings("clock") == []
     assert server.seats_in_use() == 3
@@ -79,7 +86,8 @@ def test_correcting_initially_slow_clock_adds_no_seat_hours(server):
 
 
 @pytest.mark.parametrize("clock_error_s", [-YEAR_S, 2 * YEAR_S])
-def test_wrong_clock_at_boot_causes_warning_until_corrected(server, clock_error_s):
+def test_wrong_clock_at_boot_warns_but_keeps_borrowed_seat_and_history(server, clock_error_s):
+    """After two days of downtime, the server boots with a clock that is off by a year or more."""
     server.start().checkout("loan", for_s=20 * DAY_S)
     server.stop()
     server.true_time_s += 2 * DAY_S
@@ -191,6 +199,11 @@ def test_two_agreeing_peers_overrule_local_clock(peer_offsets, expected_wall_s, 
 def test_single_peer_overrules_clock_only_if_it_contradicts_jump(
     jump_s, peer_offset_s, expected_offset_s
 ):
+    """The local clock jumps by ``jump_s``, and the only known peer's is off by ``peer_offset_s``.
+
+    If the peer confirms roughly the time before the jump, the server uses the peer's time and
+    warns. Otherwise it keeps its own. All offsets are relative to the time before the jump.
+    """
     now_s = 50 * YEAR_S  # Windows cannot format a time before 1970.
     monitor = ClockJumpMonitor(wall_s=now_s, elapsed_s=0.0)
     monitor.update(wall_s=now_s + jump_s, elapsed_s=0.0)

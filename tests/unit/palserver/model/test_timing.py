@@ -16,9 +16,11 @@ def test_requested_ttl_is_clamped_to_failover_minimum_and_server_ttl(
 
 @pytest.mark.parametrize("failover_s", [0.1, 0.395, 4.0, 10.0, 31.0, 79.0, 400.0])
 def test_min_ttl_leaves_exactly_enough_time_for_failover(failover_s: float) -> None:
+    """Check the closed-form minimum TTL against the time budget from which it is derived."""
 
     def spare_s(ttl_s: float) -> float:
         """Return the lease time that is left after a failover and the client's overhead."""
+        # The client's delays scale with the TTL, each up to a fixed limit.
         request_s = min(5, ttl_s / 12)
         probe_s = min(0.5, ttl_s / 24)
         jitter_s = min(1, ttl_s / 12)

@@ -70,6 +70,7 @@ def test_fixed_ttl_is_not_extended_but_causes_warning(tmp_path):
 
 
 def test_extended_ttl_applies_to_all_leases_and_survives_restart(server):
+    """If its clients need long to reconnect, the server extends the TTL, here from 120 to 360 s."""
     server.checkout("held", count=3)
     digests = server.node.digests
     adapt_ttl(server, LARGE_SITE_HANDSHAKES_S)
@@ -83,12 +84,14 @@ def test_extended_ttl_applies_to_all_leases_and_survives_restart(server):
     server.run(server.admin.execute("reread", {}))
     assert server.node.digests == digests
 
+    # After a restart, all four seats are held for the extended TTL, and then expire.
     server.stop()
     server.start().advance(360)
     assert server.seats_in_use() == 4
 
     server.advance(10)
     assert server.seats_in_use() == 0
+    # The usage history covers those 370 s.
     assert sum(server.seat_hours_by_day().values()) * 3600 == pytest.approx(4 * 370, abs=5)
 
 
@@ -101,6 +104,7 @@ def test_lease_keeps_extended_ttl_when_load_drops(server):
 
 
 def test_extension_never_exceeds_requested_ttl_even_after_restart(server):
+    """The server extends its TTL to 360 s, but clients that requested less keep their own value."""
     for requested_s in (30, 120, 200, 1000):
         server.checkout(f"asks {requested_s}", ttl_s=float(requested_s))
     server.stop()
@@ -134,6 +138,10 @@ def test_ttl_below_default_is_not_extended(server):
 
 
 def test_repeated_renewal_waits_until_extended_ttl_is_stored(server):
+    """The server extends its TTL to 360 s.
+
+    If a client learned that before it was stored, a restart could free a seat that is still in use.
+    """
     server.checkout("a")
     adapt_ttl(server, LARGE_SITE_HANDSHAKES_S)
 
@@ -157,6 +165,8 @@ def test_borrowed_seat_does_not_get_extended_ttl(server):
 
 
 def test_ttl_is_not_extended_while_disk_is_full(server):
+    """A longer TTL must be stored before it is granted, so renewals keep the default of 120 s."""
+
     def raise_disk_full(*_):
         raise sqlite3.OperationalError("database or disk is full")
 
@@ -191,6 +201,7 @@ def test_extensions_per_renewal_are_limited_by_seat_count(server, monkeypatch):
 
 
 def test_lease_with_expired_license_is_revoked_instead_of_extended():
+    """The license expires on the first day of a nine-day lease. The server then raises its TTL."""
     master = DispatcherHarness("FEATURE A acme 1.0 1-jan-2030 1", ttl_s=9 * DAY_S, grace_s=60.0)
     assert master.checkout("a") == 201
 
@@ -199,6 +210,7 @@ def test_lease_with_expired_license_is_revoked_instead_of_extended():
 
     master.service.state.extended_ttl_s = 10 * DAY_S
     decision = master.service.handle_request(Renew(ids=("a",)), waited_s=0.0, now=master.now)
+    # The renewal writes one seat record without a grant, which frees the seat.
     assert [record.grant for record in decision.records if isinstance(record, SeatRecord)] == [None]
 
 

@@ -163,6 +163,7 @@ def test_read_only_master_does_not_confirm_return_of_borrowed_seat(tmp_path):
         server.checkout("borrowed", for_s=3600)
         server.node.master.is_read_only = True
 
+        # ``replaces`` asks the server to take the borrowed seat back in exchange for the lease.
         server.checkout("lease", replaces="borrowed")
 
         assert "replaced" not in server.last_response

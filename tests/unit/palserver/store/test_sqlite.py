@@ -14,6 +14,7 @@ def test_store_keeps_retrying_and_recovers_from_each_disk_failure(tmp_path, monk
     monkeypatch.setattr(sqlite, "RETRY_INTERVAL_S", 0)
 
     async def fail_and_recover(store):
+        """Make writes fail and then work, and assert that the store recovers in a new term."""
         recovered = asyncio.Event()
         store.on_change = recovered.set
         old_term = store.view().term

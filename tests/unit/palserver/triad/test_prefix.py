@@ -143,7 +143,11 @@ class StubEtcdClient:
 
 
 def choose_prefix(state_dir, monkeypatch, default_entries, old_entries, servers=SERVERS):
-    """Return the etcd prefix that a server with none stored picks, given the entries under two."""
+    """Return the etcd key prefix that a server selects when it has not saved one yet.
+
+    The stub etcd has ``default_entries`` under the prefix for the license's vendor name, "new", and
+    ``old_entries`` under the prefix for an earlier name.
+    """
 
     async def list_prefixes():
         return [OLD_PREFIX]

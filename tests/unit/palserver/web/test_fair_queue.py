@@ -275,7 +275,10 @@ def test_pruning_drops_idle_bucket_and_keeps_busy_one():
 
 
 def test_store_write_cost_limits_checkout_burst_only_under_contention():
+    """Each checkout is charged for its write, which matters only if another client competes."""
+
     def count_admitted(*, write_cost_s, has_competitor):
+        """Return how many simultaneous checkouts from one address are admitted, up to 10,000."""
         queue = FairQueue(lambda *_: None, write_cost_s)
         if has_competitor:
             queue.try_admit(queue.get_bucket(Priority.CHECKOUT, "normal"), now=0.0)

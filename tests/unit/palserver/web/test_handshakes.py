@@ -86,6 +86,7 @@ def test_overdue_handshakes_start_one_by_one(monkeypatch):
 @pytest.mark.parametrize("closed_by", ["client", "server"])
 def test_queue_skips_closed_connection(closed_by):
     async def close_while_queued():
+        """Queue three handshakes, close the second's socket, and return each result or error."""
         scheduler = RequestScheduler(is_store_lagging=lambda: False, write_cost_s=0.0)
         tasks = [queue_handshake(scheduler, sock) for sock in (live, server_end, live)]
         await asyncio.sleep(0)

@@ -42,9 +42,14 @@ async def checkout_on_existing_connection(request_scheduler, *, is_master=True):
         pytest.param(False, True, 1.5, False, id="delayed by a standby"),
     ],
 )
-def test_checkout_on_old_connection_counts_only_if_master_delays_it(
+def test_checkout_delayed_or_shed_by_master_counts_as_client_contact(
     monkeypatch, is_master, is_admitted, queued_s, is_contact
 ):
+    """A master that clients cannot reach gives up its role, but an overloaded one must not.
+
+    Normally only new connections prove that it is reachable. A checkout on an existing connection
+    also counts (``is_contact``) if the master itself delayed or rejected it.
+    """
     clock = Mock(return_value=0.0)
     monkeypatch.setattr(protocol, "perf_counter", clock)
 
@@ -69,7 +74,11 @@ def test_checkout_on_old_connection_counts_only_if_master_delays_it(
 def test_existing_connection_shows_reachability_during_handshake_backlog(
     monkeypatch, handshake_wait_s, checkout_at, is_contact
 ):
-    """A master must not step aside because it is too busy to complete new TLS connections."""
+    """A master must not give up its role because it is too busy to accept new TLS connections.
+
+    Shortly after a handshake has had a long wait, a checkout on an existing connection therefore
+    counts as proof that clients can reach the master (``is_contact``).
+    """
     clock = Mock(return_value=0.0)
     monkeypatch.setattr(protocol, "perf_counter", clock)
     monkeypatch.setattr(scheduler, "perf_counter", clock)

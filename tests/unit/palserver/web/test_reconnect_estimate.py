@@ -21,7 +21,9 @@ def test_handshake_is_measured_once_and_only_for_many_tls_clients(monkeypatch):
         estimator = reconnect_estimate.ReconnectTimeEstimator()
         return [await estimator.estimate_s(*step) for step in steps]
 
+    # With fewer than 200 clients, or without TLS, the reconnect time is negligible.
     assert asyncio.run(estimate_each((199, tls), (1000, None))) == [0, 0]
+    # Otherwise it is the peak client count times the 4 ms handshake.
     assert asyncio.run(estimate_each((1000, tls), (2000, tls), (1999, tls))) == [4, 8, 8]
     assert measured == [tls]
 

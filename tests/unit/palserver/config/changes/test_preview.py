@@ -217,11 +217,16 @@ def test_denied_holder_warning_survives_restarts_until_resolved(server_with_hold
 
 
 def test_denied_holder_warning_survives_seat_table_reload(server_with_holders, monkeypatch):
-    """A standby sees no checkouts while it loads the seat table from etcd."""
+    """Bob holds a seat when a new rule excludes him, which causes a warning until he checks in.
+
+    A standby sees no checkouts while it loads the seat table, and must not mistake that for a
+    check-in.
+    """
     server_with_holders.options.write_text("EXCLUDE F USER bob")
     reread(server_with_holders)
     (warning,) = server_with_holders.warnings("options")
 
+    # Imitate the reload by hiding all checkouts temporarily.
     with monkeypatch.context() as patch:
         patch.setattr(server_with_holders.node, "held_checkouts", lambda: ())
         server_with_holders.run(server_with_holders.admin.refresh_warnings())
@@ -258,6 +263,10 @@ def write_signed_license(server, publisher_key, feature="F"):
 
 @pytest.mark.parametrize("reread_before_restart", [True, False])
 def test_changed_publisher_key_warns_until_forced_reread(server, reread_before_restart):
+    """The license is replaced by one that is signed with another key.
+
+    The warning survives ordinary rereads and restarts. ``reread --force`` dismisses it permanently.
+    """
     write_signed_license(server, new_key())
     assert server.start().warnings("key") == []
 

@@ -77,6 +77,10 @@ def write_certificate(path, **options):
 def test_check_and_reread_reject_setting_that_would_break_restart(
     configured_server, settings_path, line, cause
 ):
+    """The setting in ``line`` applies only at a restart, and would then keep the server down.
+
+    It selects either a role that the license does not have, or the expired certificate below.
+    """
     write_certificate(
         settings_path.with_name("tls.pem"), not_after=datetime(2020, 1, 2, tzinfo=UTC)
     )
@@ -96,6 +100,8 @@ def test_check_and_reread_reject_setting_that_would_break_restart(
 def test_reread_plan_and_startup_reject_standalone_license_on_secondary(
     configured_server, settings_path
 ):
+    """A server set to ``node = secondary`` cannot use a license with only one SERVER line."""
+    # A triad license that lists this server second is accepted.
     standalone_license = configured_server.license.read_text()
     local_server_line, rest = standalone_license.split("\n", 1)
     triad_lines = [
@@ -108,6 +114,7 @@ def test_reread_plan_and_startup_reject_standalone_license_on_secondary(
     active_files = load_files(settings)
     assert plan_reread(active_files, load_files).after_restart.role is active_files.role
 
+    # With the single-server license, both a reread and a startup fail.
     configured_server.license.write_text(standalone_license)
     for load in lambda: plan_reread(active_files, load_files), lambda: load_files(settings):
         with pytest.raises(ConfigError, match="single-server license") as exc_info:

@@ -46,7 +46,11 @@ def reread(server, **flags):
         ("permanent", "1-jan-2020", "F would become unavailable: the new license has expired"),
     ],
 )
-def test_restart_applies_rejected_change_and_warns_until_forced_reread(server, old, new, message):
+def test_harmful_license_edit_causes_startup_warning_until_forced_reread(server, old, new, message):
+    """The edit removes, downgrades or expires a feature that Ann is using, so a reread rejects it.
+
+    A restart has only the edited file to load, so the server starts with it and warns instead.
+    """
     server.start().checkout("a", user="ann", version="2.0")
     edit_license(server, old, new)
     with pytest.raises(ConfigError, match=message):
@@ -61,6 +65,7 @@ def test_restart_applies_rejected_change_and_warns_until_forced_reread(server, o
     assert "rejected this change: ann@pc would lose F" in server.read_debug_log()
     assert "Changed since the last run: F: from 3 seats" in server.read_debug_log()
 
+    # Only a forced reread dismisses the warning, and does so permanently.
     assert message in " ".join(reread(server)["warnings"])
     assert message not in " ".join(reread(server, force=True)["warnings"])
     restart(server)
@@ -116,6 +121,10 @@ def test_startup_compares_license_with_last_reread(server):
 
 
 def test_startup_warns_about_excluded_holder_until_forced_reread(server):
+    """Ann holds a seat when a new rule excludes her, which may be a mistake.
+
+    Every startup warns about it, until the administrator confirms the rule with ``reread --force``.
+    """
     server.start().checkout("a", user="ann")
     server.options.write_text("EXCLUDE F USER ann\n")
     for _ in range(2):
@@ -260,6 +269,10 @@ def test_rejoining_recent_triad_causes_no_new_address_warning(
 def test_offline_check_warns_only_about_address_outside_recent_triad(
     server, monkeypatch, primary_host, expect_warning
 ):
+    """A server leaves its triad with hosts a and c, runs alone, and gets a triad license again.
+
+    Clients still know the old addresses, so ``check`` warns only if the primary is a new host.
+    """
     set_last_active_servers(server, "1@a,27000@127.0.0.1,1@c")
     server.start().stop()
     monkeypatch.setattr("palserver.clock.wall_s", server.wall_s)

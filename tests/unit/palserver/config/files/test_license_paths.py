@@ -36,10 +36,12 @@ def poll_warnings(server):
     ],
     ids=["empty", "binary", "notes", "half", "other servers"],
 )
-def test_restart_skips_new_invalid_license_file_with_warning(server, text):
+def test_new_invalid_license_file_is_skipped_at_startup_but_fails_reread(server, text):
+    """A stray file in the license directory must not keep a working server from restarting."""
     assert server.start().checkout("a") == 201
     stray_file = server.license.with_name("a.lic")
     stray_file.write_text(text.format(server.vendor))
+    # The running server warns about the file, without revealing its directory.
     (warning,) = poll_warnings(server)
     assert "a.lic, line 1" in warning
     assert str(stray_file.parent) not in warning

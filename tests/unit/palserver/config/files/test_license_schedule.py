@@ -48,7 +48,11 @@ def poll_warnings(server):
         f"{TWO_SEATS_FROM_TOMORROW} SUPERSEDE".replace("FEATURE", "INCREMENT"),
     ],
 )
-def test_renewal_takes_effect_at_midnight_without_reread(server, renewal):
+def test_preloaded_license_renewal_takes_effect_at_midnight(server, renewal):
+    """It is noon on the old license's last day, and its two-seat renewal starts tomorrow.
+
+    Once the renewal is loaded, the server must switch to it on time without another reread.
+    """
     write_license(server, "old", TWO_SEATS_UNTIL_TODAY)
     assert "expires on 2030-03-01" in poll_warnings(server.start())
 
@@ -63,6 +67,7 @@ def test_renewal_takes_effect_at_midnight_without_reread(server, renewal):
     assert server.last_response["license_expires"] == "2031-03-01"
     assert "1-mar-2031" in server.node.guard.signer.license_text
 
+    # Both leases outlive the old license, and the administrator has nothing left to do.
     server.advance(3 * DAY_S)
     assert server.renew("a", "b") == ["a", "b"]
     assert server.checkout("c") == "seats-taken"
@@ -94,6 +99,10 @@ def test_supersede_line_in_same_file_takes_effect_on_start_date(server, has_othe
 
 
 def test_scheduled_renewal_ignores_edits_that_were_not_reread(server):
+    """At midnight, the server switches to the renewal that it loaded at startup.
+
+    Later changes on disk, here a deleted and an added license file, only cause a warning.
+    """
     write_license(server, "old", TWO_SEATS_UNTIL_TODAY)
     write_license(server, "new", TWO_SEATS_FROM_TOMORROW)
     server.start().license.with_name("new.dat").unlink()

@@ -205,6 +205,10 @@ def test_expiry_warning_names_renewal_ignored_for_txt_extension(server):
 
 
 def test_lines_within_one_file_are_not_combined_or_reactivated(server):
+    """Separate license files can cover the same feature, but each keeps its own precedence rules.
+
+    Within a file, a second FEATURE line is ignored, and a SUPERSEDE line applies even once expired.
+    """
     expired_supersede = "INCREMENT G 1.0 1-jan-2030 2 ISSUED=1-jan-2029 SUPERSEDE"
     server.add_order(
         "a",
@@ -241,7 +245,10 @@ def test_order_signed_with_other_key_is_not_served_or_sent(server):
 
 
 def test_package_signed_with_other_key_does_not_invalidate_feature(server):
-    """Order b's package also contains F. If it were sent, clients would see F as tampered with."""
+    """Order c licenses F. Order b, which is signed with another key, also has F in its package.
+
+    If the server sent b's package to clients, they would reject F as tampered with.
+    """
     other_key = new_key()
     server.add_order(
         "a", 'PACKAGE S 1.0 COMPONENTS="G"', "FEATURE S 1.0 permanent 1", key=other_key
@@ -354,6 +361,10 @@ def test_client_license_omits_private_text_and_still_verifies():
 
 
 def test_client_license_lists_newer_package_first_after_old_one_expires(server):
+    """Two orders define package S with different components.
+
+    For the sake of old clients, the license text sent to them must list a valid definition first.
+    """
     server.add_order("a", 'PACKAGE S 1.0 COMPONENTS="F OLD"', "INCREMENT S 1.0 1-mar-2030 1")
     server.add_order(
         "b", 'PACKAGE S 1.0 COMPONENTS="F NEW"', "INCREMENT S 1.0 1-jan-2031 10"

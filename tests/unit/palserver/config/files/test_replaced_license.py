@@ -108,6 +108,11 @@ def test_newer_license_for_other_key_or_host_must_be_removed(server):
 def test_advice_lists_obsolete_files_and_whether_to_restart_or_reread(
     server, new_server_lines, terms, obsolete, next_step
 ):
+    """The new file a.lic has other SERVER lines than the two active files, so they conflict.
+
+    The error must name the ``obsolete`` files to remove, and the ``next_step``: a restart if the
+    server addresses change, and otherwise a reread.
+    """
     write_license(server, "m.lic", LOCAL_SERVER_LINE)
     write_license(server, "n.lic", LOCAL_SERVER_LINE, "permanent 3")
     server.start()

@@ -141,9 +141,11 @@ def test_lower_address_starts_first_when_servers_wait_for_each_other():
 
 
 def test_startup_gate_waits_limited_time_for_election_or_restart():
+    """To prevent split-brain, a server that left a triad waits while that triad may still serve."""
     gate = StartupGate(TRIAD_HISTORY, started_at=0.0)
 
     def is_blocked_at(now, *statuses):
+        """Return whether startup is blocked if only the peers in ``statuses`` respond."""
         gate.update(LOCAL_STANDALONE, TRIAD_HISTORY, statuses, now)
         return bool(gate.blocked_by)
 
@@ -267,6 +269,10 @@ def old_peers(server, monkeypatch):
 
 
 def test_standalone_server_grants_no_seats_while_old_triad_has_master(server, old_peers):
+    """A triad member restarts with a single-server license while its two old peers keep running.
+
+    If both sides served, each seat could be granted twice.
+    """
     # The old triad is serving in term 7. Restarting does not bypass the wait.
     for _ in range(2):
         server.stop()
@@ -409,7 +415,11 @@ def test_missing_member_counts_as_serving_standalone_only_with_quorum(quorum):
 def test_only_old_triad_master_pauses_server_and_only_in_first_minute(
     server, old_peers, *, peer_status, after_s, restarts, expect_pause
 ):
-    """At boot, a late network can hide a running triad. In other cases the server only warns."""
+    """A server starts while its old triad seems down. After ``after_s``, an old peer responds.
+
+    At boot, a late network can hide a running triad, so the server stops granting seats if that
+    triad's master appears in the first minute of its first run. Otherwise it only warns.
+    """
     old_peers.statuses = []  # All are down.
     assert server.start().checkout("a") == 201
     server.advance(after_s)
@@ -440,7 +450,11 @@ def serve_once_with_peers_down(server, old_peers):
     old_peers.statuses = statuses
 
 
-def test_old_triad_only_causes_dismissible_warning_after_takeover(server, old_peers, capsys):
+def test_old_triad_returning_after_takeover_causes_only_warning(server, old_peers, capsys):
+    """The server has already served alone while its old triad was down.
+
+    When that triad returns, the server warns of split-brain, but its startup is no longer blocked.
+    """
     serve_once_with_peers_down(server, old_peers)
     check_args = [
         "check",
@@ -700,10 +714,13 @@ def test_triad_seat_table_overrides_stale_standalone_history(server):
 
 
 @pytest.mark.parametrize("triad, expect_warning", [(TRIAD, True), ([PEER_B], False)])
-def test_after_split_under_old_release_only_old_triad_causes_warning(
+def test_upgraded_standalone_server_warns_only_if_old_triad_still_serves(
     server, old_peers, triad, expect_warning
 ):
-    """A previous peer that now runs standalone may have its own license."""
+    """The server left its triad under release 0.5.0, and now finds an old peer that is master.
+
+    If that peer also runs standalone, it may have its own license, so there is no warning.
+    """
     state_dir = server.settings.state_dir
     old_peers.statuses = []  # All are down.
     server.start().stop()

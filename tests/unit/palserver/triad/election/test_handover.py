@@ -28,9 +28,12 @@ def poll_as_master(policy, times, *, term=1, stranded_term=1, can_elect=True):
 
 
 def step_aside_and_return(policy, term, started_at):
-    """Return when the primary is ready again, if another client reaches it immediately."""
+    """Make the primary give up the master role, and return the time when it is eligible again."""
+    # For five seconds, the secondary reports a client that cannot reach the primary.
     poll_as_master(policy, range(started_at, started_at + 5), term=term, stranded_term=term)
     assert policy.stepped_aside_term == term
+
+    # Another client reaches it immediately afterward. Poll as a standby until the wait is over.
     policy.record_contact("pc2", started_at + 5)
     cluster = make_cluster(term + 1, stranded_term=0)
     for now in range(started_at + 5, started_at + 100_000, 10):

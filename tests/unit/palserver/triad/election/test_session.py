@@ -18,7 +18,10 @@ LOCAL_SERVER = PublishedServerInfo(
 def test_lease_renewal_is_trusted_only_if_raft_term_is_unchanged(
     monkeypatch, raft_term_of_read, is_trusted
 ):
-    """A deposed etcd leader may confirm a renewal that the new leader never sees (rule T7)."""
+    """A deposed etcd leader may confirm a renewal that the new leader never sees.
+
+    Trusting it could leave two masters, so the next read must report the same Raft term.
+    """
     renewal_response = ok_response(raft_term=4, ID="9", TTL="600")
     read_response = ok_response(raft_term=raft_term_of_read)
     session = EtcdSession(make_scripted_client(monkeypatch, renewal_response, read_response))

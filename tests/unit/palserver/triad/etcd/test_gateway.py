@@ -21,7 +21,8 @@ async def stub_etcd_server(*, is_silent=False):
     """
     connections = set()
 
-    async def serve(reader, writer):
+    async def handle_connection(reader, writer):
+        """Track a connection until it closes, and respond to each request unless ``is_silent``."""
         connections.add(writer)
         with suppress(OSError, EOFError):
             while headers := await reader.readuntil(b"\r\n\r\n"):
@@ -34,7 +35,7 @@ async def stub_etcd_server(*, is_silent=False):
         connections.discard(writer)
         writer.close()
 
-    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+    async with await asyncio.start_server(handle_connection, "127.0.0.1", 0) as server:
         yield server.sockets[0].getsockname()[1], connections
         await wait_until(lambda: not connections)
 
@@ -65,7 +66,8 @@ def busy_connections(transport):
 def test_canceled_etcd_call_does_not_leak_connection(is_silent):
     """Requests to slower members are canceled at any stage. A leak makes the wait time out."""
 
-    async def main():
+    async def cancel_calls_and_wait_for_cleanup():
+        """Cancel an etcd call at every stage. Time out if a connection or task stays busy."""
         async with stub_etcd_server(is_silent=is_silent) as (port, _):
             etcd = EtcdClient(
                 [f"http://127.0.0.1:{port}"], "/test/", timeout_s=1 if is_silent else 30
@@ -76,14 +78,15 @@ def test_canceled_etcd_call_does_not_leak_connection(is_silent):
             )
             await etcd.close()
 
-    asyncio.run(main())
+    asyncio.run(cancel_calls_and_wait_for_cleanup())
 
 
 @pytest.mark.parametrize("is_silent", [False, True])
 def test_canceled_watch_closes_connection(is_silent):
     """This includes a watch that is still connecting. A leak makes the wait time out."""
 
-    async def main():
+    async def cancel_watches_and_wait_for_cleanup():
+        """Cancel an etcd watch at every stage. Time out if a connection stays open."""
         async with stub_etcd_server(is_silent=is_silent) as (port, connections):
             etcd = EtcdClient([f"http://127.0.0.1:{port}"], "/test/", timeout_s=0.5)
 
@@ -96,17 +99,17 @@ def test_canceled_watch_closes_connection(is_silent):
             await wait_until(lambda: not connections and not etcd.gateway._stream_pools)
             await etcd.close()
 
-    asyncio.run(main())
+    asyncio.run(cancel_watches_and_wait_for_cleanup())
 
 
 def test_canceled_client_call_does_not_leak_custom_transport_connection():
     """Each failover cancels requests, so leaks would exhaust the pool of 100 connections."""
 
-    async def main():
+    async def cancel_requests_and_wait_for_cleanup():
         async with stub_etcd_server(is_silent=True) as (port, _):
             transport = httpx.AsyncHTTPTransport()
             async with AsyncClient(f"{port}@127.0.0.1", transport=transport) as client:
                 await cancel_at_each_loop_iteration(client.status)
                 await wait_until(lambda: not busy_connections(transport))
 
-    asyncio.run(main())
+    asyncio.run(cancel_requests_and_wait_for_cleanup())

@@ -199,6 +199,8 @@ def test_conflict_with_one_peer_is_reported_and_not_overwritten(cluster):
 
 
 def test_member_that_conflicts_with_both_peers_is_isolated_until_resolved(cluster):
+    """The local etcd member's history contradicts that of both peers, so its data has diverged."""
+    # A first check of the healthy cluster writes a checkpoint for later comparisons.
     cluster.check_warning()
     assert cluster.local.writes == 1
 

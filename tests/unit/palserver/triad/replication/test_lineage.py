@@ -15,6 +15,7 @@ from palserver.triad.replication.lineage import (
 
 
 def test_lineage_contains_lost_write_only_after_merge():
+    """A lineage records which writes a copy of the seat table includes."""
     term_1 = start_term(SeatTableLineage(), 1)
     # Another copy has one more write in term 1, which the master of term 2 never saw.
     ahead = SeatTableLineage(term_1.last_write._replace(writes=1), term_1.meta)

@@ -32,10 +32,12 @@ def test_deletions_of_unsaved_rows_do_not_fill_write_buffer(failing_copy):
 
 def test_buffered_changes_are_saved_when_disk_recovers(failing_copy, tmp_path):
     """The disk starts with the rows "unchanged", "before restart" and "after restart"."""
+    # Writes fail, so these changes are buffered. None deletes a row.
     failing_copy.update({"new": b"2", "before restart": b"2"})
     failing_copy.update({"before restart": None, "after restart": None})
     assert "Check the server's disk" in failing_copy.write_error
 
+    # Once the database is writable, even an empty update flushes the buffer.
     failing_copy._db.execute("PRAGMA query_only = OFF")
     failing_copy.update({})
     failing_copy.close()
