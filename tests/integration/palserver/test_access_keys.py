@@ -21,8 +21,10 @@ def keys_file(tmp_path):
 
 
 def test_only_checkout_borrow_and_usage_require_access_key(server, keys_file):
+    """Monitoring, renewals and check-ins need no key. Denials are counted and logged."""
     server.start("--access-keys", keys_file)
-    # The file contains OLD_KEY and the comment "# the design office".
+    # Only "Bearer OLD_KEY" is valid. Try no key, another key, a comment line from the key file, and
+    # the right key without "Bearer".
     for headers in (
         None,
         bearer_header(NEW_KEY),
@@ -40,6 +42,8 @@ def test_only_checkout_borrow_and_usage_require_access_key(server, keys_file):
 
     for path in ("/v1/status", "/healthz", "/metrics"):
         assert server.request("GET", path).status == 200
+
+    # With the key, a checkout, a borrow (``for_s``) and the usage report succeed.
     checkout_id = server.checkout(headers={"Authorization": f"bearer {OLD_KEY}"}).body["id"]
     assert server.checkout(headers=bearer_header(OLD_KEY), for_s=60).status == 201
     assert (
@@ -53,6 +57,7 @@ def test_only_checkout_borrow_and_usage_require_access_key(server, keys_file):
 
     # The server warns that keys are sent without TLS.
     assert [warning["kind"] for warning in server.status()["warnings"]] == ["access-keys"]
+    # Four invalid headers were each denied a checkout and a borrow.
     assert 'feature="F",reason="unauthorized"} 8.0' in server.request("GET", "/metrics").body
 
     # Denials are recorded, but never with the key.
@@ -81,12 +86,17 @@ def test_key_rotation_keeps_leases_and_rejects_empty_key_file(server, keys_file)
 
 
 def test_check_reread_and_events_report_changed_access_keys(server, keys_file):
+    """The commands summarize how the key file differs from the keys that the server has loaded."""
     server.start("--access-keys", keys_file)
     check_command = "check", "--license", server.license_file
+
+    # While the file is unchanged, there is no summary.
     assert "Access keys" not in server.run_command(*check_command).stdout
     unchanged = server.run_command(*check_command, "--access-keys", keys_file)
     assert "Access keys:" not in unchanged.stdout
     assert "without TLS" in unchanged.stderr
+
+    # Replace the only key with two new ones.
     keys_file.write_text(f"{NEW_KEY}\n{NEW_KEY}2")
     for command in (*check_command, "--access-keys", keys_file), ["reread"], ["events"]:
         assert "Access keys: 2 new, 1 removed." in server.run_command(*command).stdout

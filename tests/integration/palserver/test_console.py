@@ -59,15 +59,21 @@ def test_overview_of_single_unused_feature_has_no_more_features_hint(server):
 
 
 def test_overview_and_status_list_overlapping_orders_separately(server, capsys):
-    """Two license files cover the same ten seats of F, so their counts must not be added."""
+    """An order is a purchased license. Here, a second one upgrades two of ten seats to 2.0.
+
+    Both orders must be listed, but the total stays at ten seats instead of twelve.
+    """
     server.write_license(F="permanent 10")
     upgrade = f"FEATURE F {server.vendor} 2.0 31-dec-2098 2 SIGN=0123ABCD\n"
     server.license_file.with_name("upgrade.lic").write_text(upgrade)
     server.start("--license", server.license_file.parent)
+
     page = ConsoleClient(server).get_text()
     assert "0 of 10 in use" in page
     assert "F 2.0 2 (of 10 shared between orders) 2098-12-31" in page
+    # Anonymous visitors do not see file names.
     assert "upgrade.lic" not in ConsoleClient(server).get().body
+
     assert cli.main(["status", "--usage", "--timeout=30", "--servers", server.servername]) == 0
 
     orders = "out of 10 of version 1.0 and 2 of version 2.0 until 2098-12-31"
@@ -149,6 +155,7 @@ def test_events_page_filters_denials_and_shows_who_held_seats(server, admin):
 
 
 def test_usage_chart_and_csv_match_report_command(server, admin):
+    """The web console's usage page must show the same data as ``palserver report``."""
     server.start().checkin(server.checkout(user="=cmd").body["id"])
     admin.log_in()
     (chart,) = re.findall("<svg.*?</svg>", admin.get("/console/usage").body, re.DOTALL)
@@ -158,15 +165,20 @@ def test_usage_chart_and_csv_match_report_command(server, admin):
     assert csv_lines == server.run_command("report", "--csv", "-").stdout.splitlines()
     # The apostrophe keeps spreadsheets from running the name as a formula.
     assert "'=cmd" in {cell for row in csv.reader(csv_lines) for cell in row}
+
+    # A date range may be empty, but not reversed.
     assert "No usage was recorded" in admin.get_text("/console/usage", until="2020-01-01")
     assert admin.get("/console/usage", since="2031-01-02", until="2031-01-01").status == 400
 
 
-def test_free_form_releases_seat_and_records_event(server, admin):
+def test_admin_can_release_seat_in_console_and_event_is_recorded(server, admin):
+    """The default user, ann, holds a seat on two hosts, and cy has borrowed the third."""
     server.start()
     checkout_ids = [server.checkout(host=host).body["id"] for host in ("pc7", "pc8")]
     server.checkout(user="cy", for_s=DAY_S)
     admin.log_in()
+
+    # Only the lease on the given host is revoked.
     assert admin.submit("/console/free", feature="F", user="ann", host="pc7").status == 200
     assert [server.renews(checkout_id) for checkout_id in checkout_ids] == [False, True]
 
@@ -178,6 +190,10 @@ def test_free_form_releases_seat_and_records_event(server, admin):
 
 
 def test_reread_form_applies_only_previewed_changes(server, admin):
+    """Reloading the license in the console takes two steps: a preview, and its confirmation.
+
+    The server starts with three seats of F, one of them in use.
+    """
     server.start().checkout()
     admin.log_in()
     server.write_license(F="permanent 8 BORROW=720")
@@ -188,11 +204,15 @@ def test_reread_form_applies_only_previewed_changes(server, admin):
     server.write_license(F="permanent 9 BORROW=720")
     assert admin.post("/console/reread", **hidden_fields(preview)).status == 409
     assert server.pool()["total"] == 3
+
+    # ``submit`` fetches a new preview and confirms it.
     assert "files have been reloaded" in page_text(admin.submit("/console/reread"))
     assert server.pool()["total"] == 9
 
+    # An invalid file gets no confirmation button.
     server.license_file.write_text("nonsense")
     assert "Reread now" not in admin.get_text("/console/reread")
+
     # Dropping feature F, which is in use, requires force.
     server.write_license(G="permanent 1")
     assert admin.submit("/console/reread").status == 409
@@ -202,10 +222,12 @@ def test_reread_form_applies_only_previewed_changes(server, admin):
 
 
 def test_pages_escape_client_input_and_set_content_security_policy(server, admin):
+    """Inject HTML and template syntax through checkouts and query strings, as in an XSS attack."""
     markup = "\"'><x-bad onfocus=1>{{7*7}}&amp;"
     server.start().checkout(user=markup, host=markup, count=3)
     server.checkout(user=markup, feature=markup)
     server.checkout()
+
     query = dict.fromkeys(("user", "host", "feature", "q", "next", "kind"), markup)
     responses = [admin.get("/console/login", **query)]
     admin.log_in()
@@ -218,6 +240,7 @@ def test_pages_escape_client_input_and_set_content_security_policy(server, admin
     responses.append(admin.submit("/console/free", feature="F", user=markup, host=markup))
     assert f"Released 3 seats of F held by {markup}@{markup}" in page_text(responses[-1])
 
+    # No page contains the injected tag, an inline style or an external URL.
     for response in responses:
         assert not re.search(r"<x-bad|\sstyle=|<style|(src|href)=\"(?!/[^/]|/\")", response.body)
         policy = response.headers["content-security-policy"]
@@ -225,6 +248,7 @@ def test_pages_escape_client_input_and_set_content_security_policy(server, admin
         assert "frame-ancestors 'none'" in policy
         assert "unsafe" not in policy
 
+    # The overview's static files are served locally, without allowing path traversal.
     for path in set(re.findall(r'"(/console/static/[^"]+)"', responses[1].body)):
         assert admin.get(path).status == 200
     assert admin.get("/console/static/../login.py").status == 404
@@ -297,13 +321,22 @@ def test_usage_page_and_csv_show_totals_by_group(server, admin):
     server.start().checkout()
     admin.log_in()
     page = admin.get_text("/console/usage")
+
+    # The columns are group, type, hours, share, checkouts, denials and seat shortages.
     assert re.search(r"By group .* <b>design users 0.0 100 % 1 0 0 lab hosts 0.0 100 % 1", page)
     assert "usage is incomplete" not in page
+
+    # The CSV export includes groups only on request.
     assert '"HOST_GROUP","lab"' in admin.get("/console/usage.csv", by="group").body
     assert "lab" not in admin.get("/console/usage.csv").body
 
 
-def test_scheduler_charges_page_for_work_and_caps_waiting_time(monkeypatch):
+def test_rate_limit_counts_processing_time_but_caps_time_spent_waiting(monkeypatch):
+    """Each request's duration is charged to its client's token bucket.
+
+    A page that spends 30 s in an ``await`` does not keep the server busy, so little of that may
+    count.
+    """
     now_s = [0.0]
     costs_s = []
     monkeypatch.setattr(app, "perf_counter", lambda: now_s[0])
@@ -315,11 +348,14 @@ def test_scheduler_charges_page_for_work_and_caps_waiting_time(monkeypatch):
         await asyncio.sleep(0)
         now_s[0] += 0.1
 
+    # A stub scheduler that admits every request and records its cost.
     bucket = SimpleNamespace(record_cost=costs_s.append)
     fair_queue = SimpleNamespace(get_bucket=lambda *_: bucket)
     scheduler = SimpleNamespace(
         fair_queue=fair_queue, wait_for_admission=lambda _: asyncio.sleep(0, result=True)
     )
+
+    # Call the wrapped page as an ASGI application.
     asyncio.run(
         app.with_fair_scheduling(render_page, None, None, scheduler)(
             {"client": ("::1", 1)}, None, None

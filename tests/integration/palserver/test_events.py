@@ -24,10 +24,13 @@ def read_events(server, *flags):
 
 
 def test_events_record_user_host_and_address_but_no_checkout_id(server):
+    """The audit log must omit checkout IDs, because an ID is enough to release someone's seat."""
     server.options_file.write_text("# the intern\nEXCLUDE F USER eve\n")
     server.start("--trusted-proxy", "127.0.0.1")
     checkout_ids = [new_checkout_id() for _ in range(4)]
     laptop_headers = {"X-Forwarded-For": "192.0.2.7"}
+
+    # bob takes one seat, and cy borrows the other two. ann (the default user) and eve are denied.
     server.checkout(checkout_ids[0], user="bob")
     server.checkout(
         checkout_ids[1], user="cy", host="laptop", count=2, for_s=DAY_S, headers=laptop_headers
@@ -39,6 +42,7 @@ def test_events_record_user_host_and_address_but_no_checkout_id(server):
     assert server.run_command("remove", "F", "cy", "--force").returncode == 0
     assert server.run_command("reread").returncode == 0
 
+    # A borrow is recorded as "loan", and a check-in as "return".
     audit_events = read_events(server)
     assert [
         (event["kind"], event["user"], event["host"], event["address"])
@@ -54,9 +58,12 @@ def test_events_record_user_host_and_address_but_no_checkout_id(server):
     ]
     assert audit_events[-1]["kind"] == "reread"
     assert audit_events[-1]["address"] == "127.0.0.1"
+
+    # Each denial gives its cause: the current holders, or the line of the EXCLUDE rule.
     assert "Held by bob@pc7, cy@laptop (2 seats, borrowed)." in audit_events[2]["detail"]
     assert re.search(r"[Ll]ine 2\b", audit_events[3]["detail"])
 
+    # No ID appears in the text output, the JSON output or the database files.
     text = server.run_command("events").stdout
     assert re.search(r"(?m)^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d  denial +F  ann@pc7  127.0.0.1 ", text)
     stored = b"".join(path.read_bytes() for path in server.state_dir.glob("events.*")).decode(
@@ -77,6 +84,10 @@ def test_debug_log_has_separate_lines_for_borrow_and_address(server):
 
 
 def test_event_filters_work_while_server_is_stopped(server):
+    """Record one event three days ago and three now, then query them with ``palserver events``.
+
+    Both requests for two seats of F are denied, because it has only one.
+    """
     server.write_license(F="permanent 1", G="permanent 9")
     server.start(clock_offset_s=-3 * DAY_S).checkout(user="Ann Lee", count=2)
     # Flush the event, so that it gets its timestamp before the clock changes.
@@ -93,12 +104,14 @@ def test_event_filters_work_while_server_is_stopped(server):
     def matching_users(*flags):
         return [event["user"] for event in read_events(server, *flags)]
 
+    # User names match regardless of case, with "_" for a space. SQL metacharacters are literal.
     assert matching_users("--user", "ann_lee") == ["Ann Lee", "Ann Lee"]
     assert matching_users("--user", "o'%\"") == matching_users("--last", "1") == ["o'%\""]
     assert matching_users("--denied") == matching_users("--feature", "F") == ["Ann Lee", "bob"]
     assert matching_users("--feature", "F", "--since", "2h") == ["bob"]
     assert matching_users("--until", "1d") == ["Ann Lee"]
 
+    # The error for an invalid time shows an example of a valid one.
     result = server.run_command("events", "--since", "teatime")
     assert result.returncode == 2
     assert "2026-01-31T10:02" in result.stderr

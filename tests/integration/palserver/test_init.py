@@ -39,6 +39,10 @@ def test_server_finds_key_from_init_and_signs_responses(server):
 
 
 def test_repeated_init_keeps_key_and_rewrites_request(tmp_path, capsys):
+    """``init`` creates the server's private key, and a license request to send to the publisher.
+
+    Running it again must keep the key, because licenses are issued for it.
+    """
     directory = tmp_path / "new" / "Büro 1"
     assert main(["init", str(directory)]) == 0
     original_key = (directory / "server.pem").read_bytes()
@@ -47,6 +51,7 @@ def test_repeated_init_keeps_key_and_rewrites_request(tmp_path, capsys):
     assert first_request.port == 27000
     assert first_request.hostid == machine_ids()[0].hostid
     assert os.name == "nt" or stat.S_IMODE((directory / "server.pem").stat().st_mode) == 0o600
+
     assert main(["init", str(directory), "--name", "localhost", "--port", "27001"]) == 0
 
     second_request = Server.from_request(directory / "request.json")
@@ -126,7 +131,8 @@ def test_host_name_on_loopback_defaults_to_listening_on_all_addresses(
 ):
     """Debian maps a machine's name to 127.0.1.1, which no client can reach.
 
-    Setups with --server-key or --listen, as in the guide of release 0.2, keep their address.
+    The server then listens on 0.0.0.0 instead, unless ``flags`` sets --server-key or --listen, as
+    setups from release 0.2 do. In each case, the licensed host ``name`` resolves to ``address``.
     """
     monkeypatch.setattr(machine, "resolve_local_addresses", lambda _: [address])
     monkeypatch.setattr(init, "resolve_local_addresses", lambda _: [address])
@@ -134,7 +140,8 @@ def test_host_name_on_loopback_defaults_to_listening_on_all_addresses(
     overrides = {flag: values[flag] for flag in flags}
     settings = Settings(license=server.license_file.parent, state_dir=server.state_dir, **overrides)
 
-    # Only the case "lic1" has Debian's address and no flag. "lic4" passes --listen.
+    # "lic1" resolves to 127.0.1.1 and has no flags. "lic4" passes its name to --listen. For all
+    # other hosts, the setting stays unset.
     expected_listen = {"lic1": "0.0.0.0", "lic4": "lic4"}.get(name)  # noqa: S104 - nothing is bound
     assert fill_derived_settings(settings, load_files(settings)).listen == expected_listen
 

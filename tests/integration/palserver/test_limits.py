@@ -71,14 +71,19 @@ def test_checkout_succeeds_when_idle_connections_exceed_descriptor_limit(server)
 
 @pytest.mark.slow
 def test_memory_and_database_size_stay_constant_under_load(server):
-    """The first two rounds fill the bounded tables of returned IDs; the third must add nothing."""
+    """Detect leaks by measuring the server after each of three identical rounds of load.
+
+    The first two fill its bounded tables of checked-in IDs, so the third must add almost nothing.
+    """
     server.write_license(X="permanent 100")
     server.start(clock_offset_s=0, discard_log=True)
     clients = [load.checkout_requests(number, with_checkins=True) for number in range(32)]
     count_file = server.state_dir / "blocks"
     allocated_blocks = []
     database_sizes = []
+
     for _ in range(3):
+        # Each client sends 800 requests, alternating between checkout and check-in.
         for _ in load.send_concurrently(
             server.port, [islice(requests, 800) for requests in clients]
         ):
@@ -87,6 +92,8 @@ def test_memory_and_database_size_stay_constant_under_load(server):
             with server.connect() as connection:
                 connection.sendall(STATUS_REQUEST)
                 connection.recv(1)  # closing with unread data resets it
+
+        # Flush the usage history, and count the memory blocks of the server process.
         server.run_command("report")
         server.exec_python(
             "import gc, pathlib; gc.collect();"

@@ -29,9 +29,11 @@ PROTECTED_PAGES = ("events", "usage", "usage.csv", "free", "reread")
 
 
 def test_login_is_possible_only_after_valid_password_is_set(server):
+    """The console has no default password. Follow its setup through to the first login."""
     visitor = ConsoleClient(server.start())
     assert "No password is set" in visitor.get_text("/console/login")
     assert [visitor.log_in(guess).status for guess in ("", "admin")] == [401, 401]
+    # Protected pages redirect to the login page, and actions are unauthorized.
     assert {visitor.get(f"/console/{name}").status for name in PROTECTED_PAGES} == {303}
     assert {visitor.post(f"/console/{name}").status for name in ("free", "reread")} == {401}
 
@@ -43,6 +45,7 @@ def test_login_is_possible_only_after_valid_password_is_set(server):
     assert set_password(server, f"\ufeff{PASSWORD} \r\nmore").returncode == 0
     assert visitor.log_in("wrong").status == 401
 
+    # A login sets the session cookie, and redirects to the requested page.
     response = visitor.log_in(PASSWORD.replace("ö", "o\u0308"), next="/console/events?user=ann")
     assert response.status == 303
     assert response.headers["location"] == "/console/events?user=ann"
@@ -52,6 +55,7 @@ def test_login_is_possible_only_after_valid_password_is_set(server):
 
     # The login page is not an open redirect.
     assert visitor.get("/console/login", next="//example.org").headers["location"] == "/"
+
     # The password file, the events and the debug log do not contain the plain password.
     stored = b"".join(path.read_bytes() for path in server.state_dir.glob("[ped]*"))
     assert b"battery" not in stored
@@ -125,8 +129,12 @@ def test_is_local_request_checks_peer_address_despite_localhost_header(address, 
 
 @pytest.mark.usefixtures("admin")
 def test_remote_login_works_over_tls_but_not_with_spoofed_proto_header(server, tmp_path):
+    """A remote login requires HTTPS, so that the password is never sent in plain text."""
+    # X-Forwarded-Proto is ignored, because no proxy is trusted.
     assert ConsoleClient(server.start(), X_Forwarded_Proto="https").log_in().status == 403
     server.kill()
+
+    # Restart with real TLS. The Host header makes the visitor count as remote.
     authority = trustme.CA()
     context = ssl.create_default_context()
     authority.issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(tmp_path / "tls.pem")
@@ -144,9 +152,15 @@ def test_remote_login_works_over_tls_but_not_with_spoofed_proto_header(server, t
 
 
 def test_console_rejects_cross_site_requests_and_invalid_csrf_tokens(server, admin):
+    """Another website must not be able to act through a logged-in administrator's browser.
+
+    The target is the form that releases ann's seat. Only the last, same-origin request may succeed.
+    """
     checkout_id = server.start().checkout().body["id"]
     admin.log_in()
     form = hidden_fields(admin.get("/console/free", feature="F", user="ann", host="pc7"))
+
+    # Requests from other origins fail even with a valid token.
     for headers in (
         {"Origin": "https://example.org"},
         {"Origin": "null"},
@@ -158,16 +172,20 @@ def test_console_rejects_cross_site_requests_and_invalid_csrf_tokens(server, adm
 
     response = admin.post("/console/free", {"Sec-Fetch-Site": "cross-site"}, **form)
     assert "Open the console directly" in response.body
+
+    # So do requests with a wrong, missing, empty or truncated token.
     assert admin.post("/console/free", **form | {"token": "é"}).status == 403
 
     without_token = {name: value for name, value in form.items() if name != "token"}
     for path in ("/console/free", "/console/reread", "/console/logout"):
         for token in ({}, {"token": ""}, {"token": form["token"][:-1]}):
             assert admin.post(path, **without_token, **token).status == 403
+
+    # An oversized form is rejected too. Nothing so far has released the seat.
     assert admin.post("/console/login", password="x" * 20_000).status == 413
     assert server.renews(checkout_id)
 
-    # The header that lets API clients use any host name does not apply to the console.
+    # DNS rebinding fails, even with Sec-Palclient, which lets API clients use any host name.
     rebinding_response = ConsoleClient(server, Host="example.org", Sec_Palclient="1").get()
     assert rebinding_response.status == 403
     assert "ann" not in rebinding_response.body

@@ -50,11 +50,14 @@ def run_guide_commands(keyword, server, **replacements):
 
 @needs_root
 def test_documented_tls_setup_keeps_leases_and_access_keys(server):
+    """Run the maintenance guide's commands for enabling TLS on a server that is in use."""
     write_config_file(server, "keys.txt", "0123456789abcdef\n")
     ini = write_config_file(server, "palserver.ini", "[palserver]\naccess-keys = keys.txt\n")
     auth_header = {"Authorization": "Bearer 0123456789abcdef"}
     checkout_id = server.start("--config", ini).checkout(headers=auth_header).body["id"]
+
     shutil.copy(write_tls_pem(server), ini.with_name("tls.key"))
+    # The guide's systemctl command is only printed. The test restarts the server itself.
     output = run_guide_commands("tls-cert", server, systemctl="echo")
     assert "Requires a restart: tls-cert" in output
     assert "restart palserver" in output
@@ -68,8 +71,12 @@ def test_documented_tls_setup_keeps_leases_and_access_keys(server):
 @needs_root
 @pytest.mark.skipif(not shutil.which("sqlite3"), reason="needs sqlite3")
 def test_documented_backup_restores_borrowed_seat(server):
-    """The commands must work without an existing backup directory or a login shell."""
+    """Back up with the maintenance guide's commands, delete the seat database, and restore it.
+
+    The commands must work without an existing backup directory or a login shell.
+    """
     assert server.start().checkout(for_s=3600).status == 201
+
     # Wait for files that are created lazily, or they would miss the chown below. SQLite writes to a
     # -wal file only after it has created the -shm file and set the owner of both.
     wal_files = [server.state_dir / name for name in ("history.db-wal", "events.db-wal")]
@@ -77,11 +84,14 @@ def test_documented_backup_restores_borrowed_seat(server):
         lambda: all(path.exists() and path.stat().st_size for path in wal_files),
         "the history and the events",
     )
+    # The user "nobody" stands in for the service account.
     for path in (server.state_dir, *server.state_dir.iterdir()):
         with suppress(FileNotFoundError):  # A temporary file may have been renamed.
             os.chown(path, NOBODY, -1)
+
     run_guide_commands("sqlite3", server)
     server.kill()
+
     for path in server.state_dir.glob("seats.*"):
         path.unlink()
     shutil.copy(server.license_file.with_name("backups") / "palserver/seats.db", server.state_dir)

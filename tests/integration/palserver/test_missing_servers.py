@@ -42,7 +42,10 @@ def _long_probe_timeouts(monkeypatch):
 
 @pytest.mark.parametrize("server_has_tls", [False, True])
 def test_prober_finds_standalone_server_regardless_of_tls_setting(server, tmp_path, server_has_tls):
-    """Its seats are remembered when it stops."""
+    """A triad probes a missing member, here "old", in case it grants the same seats on its own.
+
+    The probe must detect that even if only one of the two sides uses TLS.
+    """
     cert_file = tmp_path / "server.pem"
     trustme.CA().issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(cert_file)
     server.start(*(["--tls-cert", cert_file] if server_has_tls else []))
@@ -50,6 +53,7 @@ def test_prober_finds_standalone_server_regardless_of_tls_setting(server, tmp_pa
 
     prober = run_prober(server.port, has_tls=not server_has_tls)
     assert prober.serving_standalone == {"old"}
+
     # A stopped server is still remembered, because its clients may hold seats.
     server.kill()
     asyncio.run(prober.probe(["old"]))
@@ -70,8 +74,13 @@ def test_prober_ignores_server_with_other_features_on_default_port(server, monke
 
 
 def test_blocked_election_message_names_server_that_responded(server):
-    """A new triad waits for the old server to stop, but another one may be at that address."""
+    """A new triad elects no master while the standalone server that it replaces is running.
+
+    The warning must say which server responded, since a wrong address could point to an unrelated
+    one.
+    """
     server.start()
+    # The local server, "new", is waiting for "old", whose address is that of the running server.
     local_info = PublishedServerInfo(
         server="new", name="", servers=["old", "new"], alphabetical=[], awaits=["old"]
     )

@@ -14,11 +14,13 @@ pytestmark = pytest.mark.real
 
 
 def test_metrics_report_seats_queue_denials_and_role(server):
+    """With all three seats of F taken, one more request is queued and another is denied."""
     server.start().checkout(count=3)  # All seats of F.
     server.checkout(queue=True)
     server.checkout()
 
     assert server.request("GET", "/healthz").status == 200
+    # Each key is a metric's name, followed by its label values.
     assert read_metrics(server).items() >= {
         ("seats_issued F", 3),
         ("seats_used F", 3),

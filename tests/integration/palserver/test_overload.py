@@ -54,8 +54,10 @@ def start_overloaded(server, *flags):
 def test_overload_rejects_only_new_checkouts_and_reports(server):
     """Renewals (even of unknown IDs), status requests, queue polls and check-ins still work."""
     server.write_license(X="permanent 3")
+    # Before the overload begins, one seat is checked out, and QUEUED_ID queues for three.
     checkout_id = start_overloaded(server)
     renew = partial(server.request, "POST", "/v1/renewals")
+
     rejections = [
         server.checkout(feature="X"),
         *(server.request("GET", path) for path in ("/v1/usage", "/metrics", "/console/login")),
@@ -63,15 +65,18 @@ def test_overload_rejects_only_new_checkouts_and_reports(server):
     assert {(r.status, r.problem, r.headers["retry-after"]) for r in rejections} == {
         (503, "overloaded", "1")
     }
+
     assert renew({"ids": [new_checkout_id()]}).status == 200
 
     for _ in range(3):
         assert (
             "ttl_s" in renew({"ids": [new_checkout_id(), checkout_id]}).body["results"][checkout_id]
         )
+
     assert [server.request("GET", path).status for path in ("/v1/status", "/healthz")] == [200, 200]
     assert server.checkout(QUEUED_ID, feature="X", count=3, queue=True).status == 202
     assert server.checkin(checkout_id).status == 200
+    # Only the checkout from before the overload was granted.
     assert server.log.count("OUT:") == 1
 
 

@@ -21,11 +21,13 @@ def test_removed_client_loses_lease_and_does_not_reclaim_seat(server):
     server.wait_for_log("(REMOVED)")
 
 
-def test_remove_affects_only_named_host_and_lasts_seven_days(server):
+def test_remove_revokes_lease_on_named_host_and_blocks_its_id_for_week(server):
+    """A client must not regain a removed seat by repeating its checkout, even after a restart."""
     server.start()
     # The default holder is ann@pc7.
     removed_id = server.checkout().body["id"]
     other_host_id = server.checkout(host="pc8").body["id"]
+
     assert (
         server.run_command("remove", "F", "ann", "pc7").stdout == "Removed ann@pc7: 1 seat of F\n"
     )

@@ -11,7 +11,10 @@ pytestmark = pytest.mark.real
 
 
 def test_repeated_denials_and_abandoned_wait_each_count_as_one_shortage(server):
-    """The report's ``denials`` counts requests, whereas ``no_seat`` counts seat shortages."""
+    """A client that keeps retrying must not inflate the demand shown in the usage report.
+
+    The report's ``denials`` counts requests, whereas ``no_seat`` counts distinct seat shortages.
+    """
     # ann takes all seats, bob retries, eve requests unlicensed features, and cy queues briefly.
     server.start().checkout(count=3)
     assert {server.checkout(user="bob").status for _ in range(40)} == {409}
@@ -25,12 +28,15 @@ def test_repeated_denials_and_abandoned_wait_each_count_as_one_shortage(server):
     ):
         client.checkout("F", wait=0.3)
     server.wait_for_log("GIVEN UP")
+
     report = json.loads(server.run_command("report", "--json").stdout)
     users = {row["user"]: (row["denials"], row["no_seat"]) for row in report["users"]}
     assert users == {"ann": (0, 0), "bob": (40, 1), "cy": (0, 1)}
 
     features = {row["feature"]: (row["denials"], row["no_seat"]) for row in report["features"]}
     assert features == {"F": (40, 2), "(not licensed)": (3, 0)}
+
+    # The debug log has only bob's first denial. The event log summarizes the rest.
     assert server.log.count('DENIED: "F" bob') == 1
 
     first_event, summary_event = server.run_command(

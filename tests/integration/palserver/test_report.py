@@ -130,6 +130,7 @@ def test_report_overwrites_only_earlier_reports(server, tmp_path):
 
 
 def test_report_until_excludes_later_days_from_user_totals(server):
+    """The default user, ann, checks out on the first day. Three days later, ann and bob both do."""
     server.start(clock_offset_s=0).checkin(server.checkout().body["id"])
     first_day = json.loads(server.run_command("report", "--json").stdout)["until"]
     server.exec_python(f"clock_offset_s += {3 * DAY_S}")
@@ -139,6 +140,7 @@ def test_report_until_excludes_later_days_from_user_totals(server):
     assert report["until"] == first_day
     assert [(row["user"], row["checkouts"]) for row in report["users"]] == [("ann", 1)]
 
+    # A reversed date range is a usage error.
     result = server.run_command("report", "--since", "2031-01-02", "--until", "2031-01-01")
     assert result.returncode == 2
     assert "is after --until" in result.stderr
@@ -148,6 +150,8 @@ def test_report_in_several_formats_writes_all_files_or_none(server, tmp_path):
     server.start().checkout()
     csv_file = tmp_path / "a.csv"
     html_file = tmp_path / "b.html"
+
+    # The HTML report may overwrite neither the CSV report nor the license file.
     for invalid_target in (csv_file, server.license_file):
         assert (
             server.run_command("report", "--csv", csv_file, "--html", invalid_target).returncode
@@ -163,9 +167,14 @@ def test_report_in_several_formats_writes_all_files_or_none(server, tmp_path):
 
 @pytest.mark.long
 def test_report_by_group_totals_usage_of_user_and_host_groups(server):
-    """GROUP also applies to past usage, but hosts are recorded only once a HOST_GROUP exists."""
+    """Ann holds two seats for three hours. After one hour, groups are defined and bob takes a seat.
+
+    User groups also cover that first hour. Host groups do not, because hosts are recorded only once
+    a HOST_GROUP exists.
+    """
 
     def read_group_report():
+        """Return the report's group rows, and its notes about missing data."""
         report = json.loads(server.run_command("report", "--by-group", "--json").stdout)
         columns = ("type", "group", "checkouts", "no_seat")
         rows = {(*map(group.get, columns), round(group["hours"])) for group in report["groups"]}
@@ -185,6 +194,8 @@ def test_report_by_group_totals_usage_of_user_and_host_groups(server):
     server.options_file.write_text(user_groups + "HOST_GROUP lab lab*\nHOST_GROUP vpn 10.8.*.*\n")
     assert server.run_command("reread").returncode == 0
 
+    # bob connects from the VPN. cy is denied, and only has a host name that resembles its
+    # addresses.
     server.checkout(user="bob", headers={"X-Forwarded-For": "10.8.0.7"})
     assert server.checkout(user="cy", host="10.8.0.9").status == 409
     server.exec_python("clock_offset_s += 7200")
@@ -201,6 +212,7 @@ def test_report_by_group_totals_usage_of_user_and_host_groups(server):
     }
     assert "HOST_GROUP usage is incomplete" in missing
 
+    # The report also works without the server, and in every format. "leads" used 6 of 8 seat hours.
     server.kill()
     assert read_group_report() == (rows, missing)
     table = csv.DictReader(

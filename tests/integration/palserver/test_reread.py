@@ -59,7 +59,10 @@ def test_sighup_reloads_license_unless_file_is_empty(server):
 
 
 def test_reread_that_would_revoke_held_seats_requires_force(server, run_command):
-    """``check`` reports the same problem, and the server warns while the file is on disk."""
+    """While a client holds F 1.0, install licenses that would each invalidate its lease.
+
+    ``reread`` and ``check`` must reject each one, and the server warns while the file is on disk.
+    """
     valid_license = signed_license_text(server, "FEATURE F 1.0 permanent 3")
     server.license_file.write_text(valid_license)
     flags = write_server_key(server)
@@ -74,9 +77,11 @@ def test_reread_that_would_revoke_held_seats_requires_force(server, run_command)
         "a different key": signed_license_text(server, "FEATURE F 1.0 permanent 3", key=new_key()),
         "no longer be signed": valid_license.partition("    SIGN")[0],
     }
+
     with Client(server.servername, publisher_keys=[PUBLISHER_SIGNING_KEY.public.hex()]) as client:
         lease = client.checkout("F", version="1.0", timeout=WAIT_TIMEOUT_S)
         holder = server.pool()["holders"][0]["holder"]["user"]
+
         for expected_error, text in licenses_by_error.items():
             server.license_file.write_text(text)
             for arguments in (["reread"], ["check", "--license", server.license_file, *flags]):
@@ -86,9 +91,14 @@ def test_reread_that_would_revoke_held_seats_requires_force(server, run_command)
                     part in output for part in (expected_error, f"{holder}@", "lose F", "--force")
                 )
             assert "could disrupt service" in read_warnings(server)
+            # The previous license is still in effect.
             client.checkout("F", version="1.0", timeout=WAIT_TIMEOUT_S).checkin()
+
+        # Restoring the file clears the warning.
         server.license_file.write_text(valid_license)
         wait_until(lambda: not read_warnings(server), "the warning clears")
+
+        # With --force, the change is applied.
         server.license_file.write_text(licenses_by_error["a different key"])
         exit_code, output = run_command("reread", "--force")
         assert exit_code == 0
@@ -98,6 +108,7 @@ def test_reread_that_would_revoke_held_seats_requires_force(server, run_command)
 
 
 def test_reread_without_holders_rejects_only_unusable_license(server, run_command):
+    """With no seats in use, a reload may drop a feature, but must leave a usable license."""
     server.license_file.write_text(
         valid_license := signed_license_text(server, "FEATURE F 1.0 permanent 3")
     )
@@ -153,6 +164,10 @@ def test_reread_rejects_certificate_that_would_lock_out_clients(server, run_comm
 
 
 def test_licenses_from_file_and_directory_are_combined(server, run_command, run_lint, tmp_path):
+    """The main license has three seats of F, and a file in a second --license path adds two.
+
+    That path is a directory, which is scanned again on each reread.
+    """
     directory = tmp_path / "orders"
     directory.mkdir()
     server.license_file.write_text(signed_license_text(server, "FEATURE F 1.0 permanent 3"))
@@ -176,6 +191,7 @@ def test_licenses_from_file_and_directory_are_combined(server, run_command, run_
     (directory / "two.dat").write_text(signed_license_text(server, "INCREMENT G 1.0 permanent 1"))
     result = json.loads(run_command("reread", "--json").output)
     assert result["features"] == {"F": 5, "G": 1}
+    # The main file, one.LIC, copy.dat, old.dat and two.dat.
     assert len(result["licenses"]) == 5
 
     with Client(server.servername, publisher_keys=[PUBLISHER_SIGNING_KEY.public.hex()]) as client:

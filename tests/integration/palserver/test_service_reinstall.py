@@ -66,12 +66,16 @@ def test_install_warns_of_key_passed_as_alias_without_printing_it(server, run_cl
 
 @pytest.mark.usefixtures("systemctl")
 def test_reinstall_lists_settings_that_it_removes(server, run_cli):
+    """A reinstall replaces all of the service's flags, so it must warn about omitted ones."""
+    # This file name needs escaping in a systemd unit.
     keys_file = write_config_file(server, '50% "$HOME".txt', "0123456789abcdef\n")
     second_license = write_config_file(
         server, "2.lic", server.license_file.read_text().replace("FEATURE F", "FEATURE G")
     )
     install_command = ["service", "--install", "--license", server.license_file]
     flags = ["--license", second_license, "--access-keys", keys_file, "--user=nobody", "--ttl", 50]
+
+    # Neither the first install nor a changed value removes a setting.
     assert (
         "removes"
         not in run_cli(*install_command, *flags).output
@@ -83,6 +87,7 @@ def test_reinstall_lists_settings_that_it_removes(server, run_cli):
     assert "removes" in run_cli("service", "--license", server.license_file).output
     assert read_unit_file() == original_unit
 
+    # Reinstall without any of the optional flags from before.
     exit_code, output = run_cli(*install_command, "--tls-cert", write_tls_pem(server))
     removed_flags = (
         f"--license {second_license}",
@@ -117,12 +122,19 @@ def test_reinstall_with_settings_file_keeps_account_and_state_dir(server, run_cl
 def test_reinstall_with_unusable_settings_leaves_service_untouched(
     server, systemctl, run_cli, mistake, monkeypatch
 ):
+    """The new settings must be validated before the working service is replaced or restarted.
+
+    ``mistake`` selects a path that the service account cannot access, an unknown host, or a busy
+    port.
+    """
     install_command = ["service", "--install", "--license", server.license_file, "--user=nobody"]
     install_command += ["--state-dir", server.state_dir]
     assert run_cli(*install_command).exit_code == 0
 
     original_unit = read_unit_file()
     systemctl.reset_mock()
+
+    # The service account, "nobody", cannot enter this directory.
     private_dir = server.license_file.with_name("private")
     private_dir.mkdir(mode=0o700)
     ini = private_dir / "palserver.ini"
@@ -131,6 +143,7 @@ def test_reinstall_with_unusable_settings_leaves_service_untouched(
         "palserver.config.host.machine.resolve_local_addresses",
         lambda host: [HOST] if host == HOST else [],
     )
+
     with socket.create_server((HOST, 0)) as occupied_socket:
         flags, expected_error = {
             "key": (
@@ -143,10 +156,12 @@ def test_reinstall_with_unusable_settings_leaves_service_untouched(
             "port": (["--listen", f"{HOST}:{occupied_socket.getsockname()[1]}"], "already in use"),
         }[mistake]
         if mistake == "port":
+            # The running service reports another port, so it is not the one occupying this port.
             monkeypatch.setattr(
                 "palserver.cli.service_settings.send_command", lambda *_: {"port": server.port}
             )
         exit_code, output = run_cli(*install_command, *flags)
+
     assert exit_code > 0
     assert expected_error in output
     assert read_unit_file() == original_unit

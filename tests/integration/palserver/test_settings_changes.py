@@ -22,6 +22,10 @@ def server(world_readable_server):
 
 
 def test_check_compares_against_settings_of_running_server(server, run_cli):
+    """``palserver check`` predicts whether a reload or a restart would work.
+
+    It finds the running server through --state-dir, and takes that server's settings into account.
+    """
     server.start("--tls-cert", write_tls_pem(server))
     check = ["check", "--license", server.license_file.parent]
     state_flags = ["--state-dir", server.state_dir]
@@ -54,7 +58,14 @@ def test_check_compares_against_settings_of_running_server(server, run_cli):
 
 
 def test_check_warns_if_tls_change_would_lock_out_clients(server, run_cli):
+    """``palserver check`` compares proposed TLS settings with those of the running server.
+
+    ``allow-plain`` makes a TLS server accept unencrypted clients too, which is the safe way to
+    migrate.
+    """
+
     def check(*settings):
+        """Write these lines to the settings file, and run ``palserver check`` on it."""
         write_config_file(
             server, "palserver.ini", "\n".join(["[palserver]", "license = .", *settings])
         )
@@ -62,6 +73,8 @@ def test_check_warns_if_tls_change_would_lock_out_clients(server, run_cli):
 
     ini = server.license_file.with_name("palserver.ini")
     tls_setting = "tls-cert = tls.pem"
+
+    # The server runs without TLS. Enabling it takes a certificate that has not expired.
     server.start()
     assert "TLS is off" in check("allow-plain = yes").output
 
@@ -70,17 +83,20 @@ def test_check_warns_if_tls_change_would_lock_out_clients(server, run_cli):
     assert exit_code == 2
     assert "certificate expired on 2020-01-0" in output
 
+    # With a valid certificate, existing clients are locked out unless allow-plain is set.
     cert_file = write_tls_pem(server)
     assert "After a restart" not in check(tls_setting, "allow-plain = yes").output
     exit_code, output = check(tls_setting)
     assert exit_code == 0
     assert "After a restart, clients without TLS will be locked out" in output
 
+    # Now the server accepts both. Requiring TLS is safe, but turning it off is not.
     server.kill()
     server.start("--tls-cert", cert_file, "--allow-plain")
     assert "After a restart" not in check(tls_setting).output
     assert "After a restart, clients with TLS=yes will be locked out" in check().output
 
+    # Requiring TLS does cause a warning while an unencrypted client is connected.
     with Client(f"{server.port}@{HOST}") as client, client.checkout("F"):
         assert "1 client is still connected without TLS" in check(tls_setting).output
 
@@ -116,6 +132,7 @@ def test_commands_find_running_server_after_state_dir_is_edited(server, run_cli,
 
 
 def test_check_and_reread_warn_when_state_dir_setting_changes(server, run_cli):
+    """Editing ``state-dir`` does not move the data, so a restart would lose all checkouts."""
     settings = "[palserver]\nlicense = .\nstate-dir = {}\n"
     ini = write_config_file(server, "palserver.ini", settings.format(server.state_dir))
     assert "Warning" not in run_cli("check", "--config", ini).output
@@ -126,10 +143,12 @@ def test_check_and_reread_warn_when_state_dir_setting_changes(server, run_cli):
     assert exit_code == 0
     assert "leave its checkouts and history behind" in output
 
+    # ``reread`` looks for the server in the new directory, and fails with "unreachable" (5).
     exit_code, output = run_cli("reread", "--config", ini)
     assert exit_code == 5
     assert "old directory with --state-dir" in output
 
+    # Given the old directory, the commands reach the server, and still warn.
     for arguments in ["check"], ["check", "--config", ini], ["reread", "--config", ini]:
         exit_code, output = run_cli(*arguments, "--state-dir", server.state_dir)
         assert exit_code == 0

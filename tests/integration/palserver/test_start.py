@@ -56,8 +56,10 @@ def write_signed_license(server):
 
 
 def test_default_start_has_flexnet_log_and_private_persistent_state(server):
+    """A smoke test of a server without optional flags: its timing, log and state directory."""
     grant = server.start().checkout().body
     assert grant["ttl_s"] == 120
+    # A single server has no failover delay.
     assert server.status()["failover_s"] == 0
 
     # The log has FLEXnet's layout, and goes to both stderr and debug.log.
@@ -136,7 +138,10 @@ def test_invalid_options_line_prevents_start(server):
 
 
 def test_second_server_on_same_machine_cannot_serve_same_license(server, tmp_path):
-    """Changing the port, state directory, TMPDIR or subset of features does not evade the lock."""
+    """Two servers would double the seats, so a machine-wide lock protects the license.
+
+    Changing the port, state directory, TMPDIR or subset of features does not evade the lock.
+    """
     server.write_license(F="permanent 3", G="permanent 1")
     server.start()
     with ServerProcess(tmp_path / "other") as second_server:
@@ -144,6 +149,8 @@ def test_second_server_on_same_machine_cannot_serve_same_license(server, tmp_pat
             "--state-dir", server.state_dir
         )
 
+        # It may serve another vendor's license, but not switch to this one by a reread or a
+        # restart.
         second_server.start()
         second_server.vendor = server.vendor
         second_server.write_license(G="permanent 1")
@@ -154,12 +161,16 @@ def test_second_server_on_same_machine_cannot_serve_same_license(server, tmp_pat
             env={"TMPDIR": str(tmp_path)}
         )
 
+        # The lock is released when the first server dies.
         server.kill()
         second_server.start()
 
 
 def test_feature_with_unsupported_restriction_is_not_served(server):
-    """palserver cannot enforce USER_BASED."""
+    """palserver cannot enforce USER_BASED, so it refuses G instead of ignoring the restriction.
+
+    The denial differs from those for an unknown feature, a newer version or an expired license.
+    """
     server.write_license(F="permanent 3", G="permanent 3 USER_BASED=2", OLD="1-jan-2020 1")
     unserved = server.start().checkout(feature="G")
     assert unserved.problem == "not-served"
@@ -197,6 +208,7 @@ def test_log_and_reread_count_only_currently_valid_seats(server):
 
 
 def test_expiring_certificate_warns_until_reread_replaces_it(server, tmp_path, capsys):
+    """The warning must reach the log, the status API and the CLI, and clear without a restart."""
     key_file, publisher_key = write_signed_license(server)
     authority = trustme.CA()
     cert_file = tmp_path / "tls.pem"
@@ -204,6 +216,7 @@ def test_expiring_certificate_warns_until_reread_replaces_it(server, tmp_path, c
     authority.configure_trust(ssl_context)
 
     def issue_certificate(days):
+        """Write a server certificate that expires in ``days``, and return it in DER format."""
         leaf = authority.issue_cert(HOST, not_after=datetime.now(UTC) + timedelta(days=days))
         leaf.private_key_and_cert_chain_pem.write_to_path(cert_file)
         return ssl.PEM_cert_to_DER_cert(leaf.cert_chain_pems[0].bytes().decode())
@@ -230,10 +243,12 @@ def test_expiring_certificate_warns_until_reread_replaces_it(server, tmp_path, c
             assert cli.main([command, "--ini", str(ini), "--timeout", str(WAIT_TIMEOUT_S)]) == 0
             assert "certificate expires on" in " ".join("".join(capsys.readouterr()).split())
 
+        # Install a certificate that expires after the warning period.
         new_certificate = issue_certificate(32)
         assert server.run_command("reread").returncode == 0
         assert client.status(timeout=WAIT_TIMEOUT_S).master.warnings == ()
 
+    # New connections get that certificate, and the metrics include an expiry time.
     with ssl_context.wrap_socket(server.connect(), server_hostname=HOST) as connection:
         assert connection.getpeercert(binary_form=True) == new_certificate
         connection.sendall(b"GET /metrics HTTP/1.0\r\n\r\n")
@@ -313,6 +328,10 @@ def test_uninstall_removes_palserver_unit_but_refuses_unrelated_unit(server, tmp
 @pytest.mark.long
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="needs IPv6")
 def test_check_warns_of_ipv4_only_rules_for_dual_stack_listener(server):
+    """An IPv4 address rule never matches IPv6 clients, which can connect if listening on "::".
+
+    ``check`` must warn exactly once in that case, whether the server is stopped or running.
+    """
     server.options_file.write_text("INCLUDE F INTERNET 10.7.0.*")
     for _ in "stopped", "running":
         for listen, warning_count in ("::", 1), (HOST, 0):
@@ -322,6 +341,8 @@ def test_check_warns_of_ipv4_only_rules_for_dual_stack_listener(server):
             assert (result.stdout + result.stderr).count(
                 "only IPv4 addresses (line 1)"
             ) == warning_count
+
+        # Start the server for the second pass.
         if not server.process:
             server.start()
 

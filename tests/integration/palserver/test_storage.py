@@ -17,6 +17,10 @@ pytestmark = pytest.mark.real
 
 
 def test_held_borrowed_returned_and_queued_checkouts_survive_kill(server):
+    """Create a checkout in each state, kill the server, and repeat the requests after a restart.
+
+    An unchanged sequence number (``seq``) shows that a grant was restored instead of issued again.
+    """
     server.start()
     returned_id = server.checkout().body["id"]
     queued_id = new_checkout_id()
@@ -39,6 +43,8 @@ def test_held_borrowed_returned_and_queued_checkouts_survive_kill(server):
     restored_grant = server.checkout(borrowed_grant["id"], for_s=3600).body
     assert restored_grant["seq"] == borrowed_grant["seq"]
     assert restored_grant["borrowed_until"] == borrowed_grant["borrowed_until"]
+
+    # The checked-in ID still cannot be reused, and the queued request is still first in line.
     assert server.checkout(returned_id).problem == "id-returned"
     assert server.checkout(queue=True).body["position"] == 2
 
@@ -111,6 +117,7 @@ def test_full_disk_blocks_new_grants_but_not_renewals(server):
     prlimit(server.process.pid, RLIMIT_FSIZE, (0, RLIM_INFINITY))
     assert [server.checkout(rejected_id).status, server.checkout().status] == [503, 503]
 
+    # The server reports the problem. ``remove`` fails too, because it needs to write.
     server.wait_for_log("Free up disk space, or check the disk")
     assert server.renews(held_id)
     assert not server.renews(rejected_id)
@@ -118,6 +125,7 @@ def test_full_disk_blocks_new_grants_but_not_renewals(server):
     assert server.status()["warnings"][0]["kind"] == "store"
     assert server.run_command("remove", "F", "ann").returncode == 1
 
+    # Once space is available, the rejected checkout succeeds, and both seats survive a restart.
     prlimit(server.process.pid, RLIMIT_FSIZE, (RLIM_INFINITY, RLIM_INFINITY))
     wait_until(lambda: server.checkout(rejected_id).status == 201, "a grant")
     server.kill()
@@ -165,7 +173,11 @@ def test_corrupt_seat_database_prevents_start_until_deleted(server, corruption):
 
 
 def test_restored_backup_keeps_seats_and_grant_sequence_increases(server, tmp_path):
-    """Clients would ignore a server whose term went backwards."""
+    """The backup has one borrowed seat, but not a later checkout.
+
+    After the restore, grant sequence numbers must still increase. They follow the server's term,
+    and clients would ignore a server whose term went backwards.
+    """
     db = server.state_dir / "seats.db"
     backup = tmp_path / "backup.db"
     server.start().checkout(for_s=3600)
@@ -190,13 +202,19 @@ def test_restored_backup_keeps_seats_and_grant_sequence_increases(server, tmp_pa
 
 
 def test_grant_sequence_increases_after_rollback_to_snapshot(server, tmp_path):
-    """After a virtual machine is rolled back, only the clock shows that there were later terms."""
+    """Imitate rolling back a virtual machine by restoring an old copy of the state directory.
+
+    The server has forgotten its later grants, so it must use the clock to keep their sequence
+    numbers increasing. Otherwise a running client would reject its responses as outdated.
+    """
     server.start().kill()
     shutil.copytree(server.state_dir, tmp_path / "snapshot")
     server.start().kill()
     with Client(server.start().servername, timeout=WAIT_TIMEOUT_S) as client:
         with client.checkout("F") as lease:
             last_grant = lease.grant
+
+        # Roll back, and restart 20 minutes later.
         server.kill()
         shutil.rmtree(server.state_dir)
         (tmp_path / "snapshot").rename(server.state_dir)

@@ -21,6 +21,10 @@ pytestmark = pytest.mark.real
 
 
 def test_license_expiry_is_announced_and_leases_get_24_hour_grace(server, capsys):
+    """F expires in 20 days, which causes a warning. G expires in 32, which does not yet.
+
+    For 24 hours after F expires, an existing lease is still renewed, but new checkouts are denied.
+    """
     last_day = datetime.now(UTC).replace(hour=0, minute=0, second=0, microsecond=0) + timedelta(
         days=20
     )
@@ -30,6 +34,8 @@ def test_license_expiry_is_announced_and_leases_get_24_hour_grace(server, capsys
         F=f"{last_day:%d-%b-%Y} 3", G=f"{last_day + timedelta(days=12):%d-%b-%Y} 3"
     )
     checkout_id = server.start("--ttl", DAY_S, clock_offset_s=0).checkout().body["id"]
+
+    # The warning appears in the log, the client's commands and the metrics.
     assert f"WARNING: {warning}" in server.log
 
     for command in (["status"], ["status", "--json"], ["status", "--lmstat"], ["doctor"]):
