@@ -197,6 +197,10 @@ def test_killed_fork_server_takes_nodes_down_and_is_replaced() -> None:
 
 
 def test_forked_process_reports_exit_code_like_popen() -> None:
+    """The fork server's process handle must be usable in place of a ``subprocess.Popen``.
+
+    One node exits normally, and another is killed. Then the fork server itself is closed.
+    """
     fork_server = ForkServer()
     with socket.socket() as listener, open(os.devnull, "wb") as stderr:
         node = fork_server.spawn(stderr.fileno(), listener.fileno())
@@ -214,6 +218,7 @@ def test_forked_process_reports_exit_code_like_popen() -> None:
         assert killed_node.wait(WAIT_TIMEOUT_S) == KILLED_EXIT_CODE
 
         killed_node.send_signal(signal.SIGKILL)  # must send nothing: the process id may be reused
+        # Waiting for it to be suspended must not hang: an exit also counts as a state change.
         assert killed_node.poll_state_change(os.WSTOPPED)
 
         # Reaping it twice fails, but only close() stops the fork server.
@@ -226,6 +231,7 @@ def test_forked_process_reports_exit_code_like_popen() -> None:
 
         with pytest.raises(ForkServerError):
             fork_server.spawn(stderr.fileno(), listener.fileno())
+
         for process in (node, killed_node):
             process.stdin.close()
             process.stdout.close()

@@ -62,10 +62,12 @@ def test_file_lock_waits_time_out_with_frozen_time(monkeypatch):
 
 @pytest.mark.parametrize("is_frozen_at_import", [False, True])
 def test_windows_monotonic_clock_is_not_affected_by_freezegun(monkeypatch, is_frozen_at_import):
+    """Load the clock module as on Windows. It must use real time, or timeouts would never fire."""
     real_monotonic = time.monotonic
     with monkeypatch.context() as patch:
         patch.setattr(sys, "platform", "win32")
         if is_frozen_at_import:
+            # Imitate an active freezegun, which saves the real function and installs a constant.
             patch.setitem(
                 sys.modules, "freezegun.api", SimpleNamespace(real_monotonic=real_monotonic)
             )

@@ -75,6 +75,10 @@ class GeneratedOpenApiClient:
 
 
 def test_generated_client_keeps_seat_through_four_failovers(generated_package: str) -> None:
+    """A client generated from the OpenAPI document can check out, renew and check in.
+
+    A failure means that the document does not describe the server's responses.
+    """
     client = GeneratedOpenApiClient(generated_package)
     lease_id = str(uuid4())
     checkout_body = client.build_model(
@@ -82,6 +86,7 @@ def test_generated_client_keeps_seat_through_four_failovers(generated_package: s
         {"feature": "X", "version": "1", "count": 1, "holder": {"user": "ann", "host": "pc7"}},
     )
     renewal_body = client.build_model("ids", {"ids": [lease_id]})
+
     with FakeTriad(
         features={"X": 1}, ttl_s=30.0, primary_is_master=False, heartbeat_s=FAST_HEARTBEAT_S
     ) as triad:
@@ -91,6 +96,7 @@ def test_generated_client_keeps_seat_through_four_failovers(generated_package: s
         assert grant.feature == "X"
         assert grant.count == 1
 
+        # After each election, the new master renews the lease under a higher term.
         terms = [grant.term]
         for _ in range(FAILOVERS):
             master.kill()
@@ -114,7 +120,7 @@ def test_generated_client_keeps_seat_through_four_failovers(generated_package: s
             "take_seats", str(master.endpoint), id=str(uuid4()), body=checkout_body
         )
         assert denial.status == 409
-        assert denial.code == -4
+        assert denial.code == -4  # FLEXnet: all seats are in use
 
         checkin = client.call("return_seats", str(master.endpoint), id=lease_id)
         assert checkin.returned is True

@@ -170,6 +170,7 @@ def test_close_releases_thread_ports_and_state_directory(tmp_path: Path) -> None
 
 
 def test_nodes_report_settled_only_once_master_is_elected() -> None:
+    """A node is "settled" once it is master or standby. The "settle" command waits for that."""
     with FakeTriad(features={"X": 2}, in_process=True, start=("tertiary",)) as triad:
         launcher = triad._launcher
         assert launcher is not None
@@ -237,21 +238,26 @@ def test_command_racing_with_kill_raises_instead_of_hanging(
 def test_command_wakes_scheduler_and_runs_immediately(
     triad: FakeTriad, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A command must not have to wait until one of the node's timers fires."""
+    """A command must not have to wait until one of the node's timers fires.
+
+    The scheduler is the thread that runs the event loops of in-process nodes. Sending a command
+    must wake it, and make the node's loop due immediately.
+    """
     process: Any = triad.tertiary._process
     next_step_times: list[float] = []
-    samples_at_wake: list[int] = []
-    wake = process._scheduler.wake
+    sample_counts_at_wake: list[int] = []
+    real_wake = process._scheduler.wake
     is_woken = threading.Event()
 
     def record_and_wake() -> None:
-        samples_at_wake.append(len(next_step_times))
+        sample_counts_at_wake.append(len(next_step_times))
         is_woken.set()
-        wake()
+        real_wake()
 
     # Block the scheduler until it is woken, so that no timer runs the command first.
     process._scheduler.enqueue(lambda: is_woken.wait(REQUEST_TIMEOUT_S))
     monkeypatch.setattr(process._scheduler, "wake", record_and_wake)
+    # The "look" command performs a GET inside the node.
     command_id = process.send("look", path="/v1/status")
 
     # Sample when the node's loop is due to run, right after the command is delivered.
@@ -260,7 +266,7 @@ def test_command_wakes_scheduler_and_runs_immediately(
     )
 
     assert process.receive(command_id)["body"]["role"] == "tertiary"
-    assert samples_at_wake[0] == 0  # Woken before the sample was taken.
+    assert sample_counts_at_wake[0] == 0  # Woken before the sample was taken.
     assert next_step_times == [0.0]  # Due immediately.
 
 

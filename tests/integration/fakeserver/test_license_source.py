@@ -86,6 +86,10 @@ def checkout_code(node: FakeNode, user: str, *, feature: str = "X", version: str
 
 @needs_three_addresses
 def test_triad_takes_timing_pools_and_dates_from_license_file(tmp_path: Path) -> None:
+    """The license has three seats of X, an expired feature OLD, and a future feature COMING.
+
+    It also has two lines that cannot be served. The triad must enforce and report all of this.
+    """
     file = write_license(tmp_path, LICENSE)
     with FakeTriad(license_file=file, ports=(0, 0, 0)) as triad:
         assert [node.host for node in triad.nodes] == ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
@@ -101,6 +105,7 @@ def test_triad_takes_timing_pools_and_dates_from_license_file(tmp_path: Path) ->
             ("OLD", 0),
             ("COMING", 0),
         ]
+
         # X has one seat for versions up to 9.0, and two more for versions up to 8.0.
         assert checkout_code(master, "ann", version="8.5") == GRANTED
         assert checkout_code(master, "ann", version="8.5") == SEATS_TAKEN
@@ -111,6 +116,7 @@ def test_triad_takes_timing_pools_and_dates_from_license_file(tmp_path: Path) ->
         assert checkout_code(master, "ann", feature="OLD") == EXPIRED
         assert checkout_code(master, "ann", feature="COMING") == NOT_STARTED
 
+        # A denial points to the line of the license file.
         denial = request_node(
             master, "PUT", f"/v1/checkouts/{uuid.uuid4()}", {**CHECKOUT_BODY, "feature": "OLD"}
         )[1]
@@ -120,6 +126,7 @@ def test_triad_takes_timing_pools_and_dates_from_license_file(tmp_path: Path) ->
             " address 127.0.0.1, version 0."
         )
 
+        # The journal explains the ignored lines, and the license can be exported unchanged.
         license_entry, *_ = triad.journal.named("license")
         assert license_entry.facts["not_served"] == [
             "line 13: an uncounted license needs no server",
@@ -431,6 +438,7 @@ def test_written_license_starts_triad_with_same_servername(tmp_path: Path) -> No
 @needs_three_addresses
 @pytest.mark.slow
 def test_standalone_nodes_find_each_other_on_default_ports(tmp_path: Path) -> None:
+    """Neither the license nor the client names a port, so all must search the default range."""
     lines = "".join(f"SERVER {host} {hostid}\n" for host, hostid in LOOPBACK_SERVERS)
     file = write_license(tmp_path, f"{lines}VENDOR palisade\nFEATURE X palisade 1.0 permanent 1\n")
     with ExitStack() as stack:
@@ -451,10 +459,12 @@ def test_standalone_nodes_find_each_other_on_default_ports(tmp_path: Path) -> No
             assert node.stdout is not None
 
             assert node.stdout.readline().startswith(f"{role} 2700")  # A port from 27000 to 27009.
+
         with (
             Client(servers="@127.0.0.1,@127.0.0.2,@127.0.0.3", timeout=20) as client,
             client.checkout("X"),
         ):
+            # Wait until all three nodes have joined the cluster.
             deadline = time.monotonic() + 10
             while (
                 sum(node.state in {"MASTER", "master", "standby"} for node in client.status().nodes)
@@ -467,6 +477,11 @@ def test_standalone_nodes_find_each_other_on_default_ports(tmp_path: Path) -> No
 
 
 def test_options_file_is_applied_at_start_and_on_reread(tmp_path: Path) -> None:
+    """The options file holds the access rules.
+
+    Initially, bob is excluded from X, carl is limited to one seat, and the other is reserved for
+    ann.
+    """
     file = tmp_path / "palisade.opt"
     file.write_text(
         "EXCLUDE X USER bob\nRESERVE 1 X USER ann\nMAX 1 X USER carl\nNOLOG IN\n",
@@ -482,11 +497,13 @@ def test_options_file_is_applied_at_start_and_on_reread(tmp_path: Path) -> None:
         assert checkout_code(triad.primary, "dora") == RESERVED
         assert checkout_code(triad.primary, "ann") == GRANTED
 
+        # The journal records the three rules, and the unsupported NOLOG line.
         options_entry, *_ = triad.journal.named("options")
         assert options_entry.facts["file"] == str(file)
         assert options_entry.facts["rules"] == 3
         assert "NOLOG is parsed but not enforced" in str(options_entry.facts["problems"])
 
+        # A reread fails if the file is missing.
         file.unlink()
         with pytest.raises(ValueError, match=r"palisade\.opt"):
             triad.reread()

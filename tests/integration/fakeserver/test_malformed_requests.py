@@ -154,7 +154,11 @@ def test_bytes_after_final_request_on_connection_are_ignored() -> None:
 def test_peer_message_with_invalid_field_is_rejected_without_crash(
     triad: FakeTriad, kind: Kind, invalid_fields: dict[str, object]
 ) -> None:
-    """Covers 400-digit numbers, and responses to requests that were never sent."""
+    """``invalid_fields`` corrupts a valid node-to-node message, such as with a 400-digit number.
+
+    The node must respond with 400 if this kind of message uses such a field, and otherwise with
+    200.
+    """
     # This has the fields of all message kinds. Each kind ignores those that it does not use.
     valid_message = {
         "reply": False,
@@ -178,6 +182,7 @@ def test_peer_message_with_invalid_field_is_rejected_without_crash(
     }
     valid_message |= {"early": False, "retry_s": 0, "since": [0, 0], "has": [0, 0], "lineage": []}
     valid_message |= {"number": 0, "start": 0, "newer": [], "configuration": ""}
+
     ((status, response_body),) = send_raw(
         triad, encode_post(f"/v1/peer/{kind}", json.dumps(valid_message | invalid_fields).encode())
     )

@@ -215,6 +215,7 @@ def test_send_on_open_connection_writes_synchronously() -> None:
     peer = ScriptedPeer()
 
     async def main() -> None:
+        """Open a connection, then check that the next message is written without an ``await``."""
         async with open_link(peer) as link:
             link.send(b"first")
             await link.next_response()
@@ -256,6 +257,7 @@ def test_client_reconnects_when_peer_closes_keep_alive_connection() -> None:
     peer = ScriptedPeer(echo, disconnect)
 
     async def main() -> None:
+        """Check that messages 2 and 3 get responses, although the peer disconnects twice."""
         async with open_link(peer) as link:
             link.send(b"1")
             await link.next_response()
@@ -350,6 +352,7 @@ def test_reconnect_replaces_idle_or_busy_connection(*, is_busy: bool) -> None:
     peer = ScriptedPeer(echo, never_respond) if is_busy else ScriptedPeer(echo)
 
     async def main() -> None:
+        """Force a reconnect before or during message 2, which must still get its response."""
         async with open_link(peer) as link:
             link.client.reconnect()  # Harmless before the first connection.
             link.send(b"1")
@@ -372,6 +375,7 @@ def test_client_connects_again_after_connection_refused() -> None:
         address = unused_socket.getsockname()
 
     async def main() -> None:
+        """Send to a closed port, then start the peer and check that the next message reaches it."""
         link = PeerClientHarness(address)
         link.send(b"lost")
         await link.wait_idle()
@@ -435,6 +439,7 @@ def test_unsolicited_response_is_discarded_and_closes_connection() -> None:
     peer = ScriptedPeer()
 
     async def main() -> None:
+        """Check that an unrequested response is not mistaken for the response to message 2."""
         async with open_link(peer) as link:
             link.send(b"1")
             await link.next_response()
@@ -471,10 +476,14 @@ def test_discard_pending_drops_queue_and_in_flight_response() -> None:
 
 @pytest.mark.parametrize("state", ["connecting", "asking", "idle"])
 def test_closed_client_sends_nothing_and_leaks_no_task(state: str) -> None:
-    """A message that a latency fault has delayed may be sent after ``close``."""
+    """Injected latency can delay a call to ``send`` until after ``close``. It must do nothing."""
     peer = ScriptedPeer(echo, never_respond)
 
     async def main() -> None:
+        """Close the client, send another message, and check that no task or response remains.
+
+        When closed, the client is "connecting", "idle", or "asking" (waiting for a response).
+        """
         async with open_link(peer) as link:
             link.send(b"1")
             if state != "connecting":
@@ -484,6 +493,7 @@ def test_closed_client_sends_nothing_and_leaks_no_task(state: str) -> None:
                 async with asyncio.timeout(WAIT_TIMEOUT_S):
                     while len(peer.requests) < 2:  # noqa: ASYNC110 - no event to await
                         await asyncio.sleep(0)
+
             link.client.close()
             link.send(b"late")
 
@@ -544,6 +554,7 @@ def test_tls_handshake_has_timeout_separate_from_request_timeout(
         writer.transport.abort()
 
     async def main() -> None:
+        """Send one message to a slow TLS peer, and check whether it responds before the timeout."""
         server_context.sni_callback = delay_handshake
         peer = ScriptedPeer(delay_response)
         async with await asyncio.start_server(

@@ -25,10 +25,15 @@ def test_plugin_prefix_covers_every_connection_variable():
 
 @pytest.mark.parametrize("tls", [False, True])
 def test_only_environment_variables_compatible_with_triad_remain(tmp_path, monkeypatch, tls):
+    """The pytest plugin unsets each PALCLIENT_* variable that conflicts with the test's triad.
+
+    Otherwise a developer's shell settings could send a test to a real license server.
+    """
     other_ini = tmp_path / "other.ini"
     other_ini.write_text("[License]\nSERVERNAME=1@127.0.0.1\n")
     with FakeTriad(features={"X": 1}, in_process=True, tls=tls) as triad:
         port = triad.primary.port
+        # Each case is (variable suffix, value, whether it stays set).
         cases = [
             ("SERVERNAME", triad.servername, True),
             ("SERVERNAME", f"{port}@LOCALHOST", True),
@@ -49,6 +54,7 @@ def test_only_environment_variables_compatible_with_triad_remain(tmp_path, monke
             ("ACCESS_KEY", "theirs", False),
             ("LOG", "debug", True),
         ]
+
         for suffix, value, should_remain in cases:
             name = f"PALCLIENT_{suffix}"
             monkeypatch.setenv(name, str(value))

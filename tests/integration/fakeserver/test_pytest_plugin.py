@@ -522,8 +522,12 @@ def test_triad_is_not_reused_while_leaked_child_process_runs(cache, is_stopped):
 @pytest.mark.real
 @pytest.mark.parametrize("checks_in", [False, True])
 def test_triad_is_reused_only_if_external_process_has_checked_in(cache, checks_in):
-    """The worker predates the test. It checks out a seat, and checks in on its next input line."""
+    """A process that still holds a seat could disturb the next test, which must get a new triad.
+
+    The worker process checks out a seat, and checks it in on its next line of input.
+    """
     with PythonProcess(WORKER_PROGRAM) as worker:
+        # This block stands for one test, which ends with all nodes down.
         with cache.use(ONE_SEAT_SETTINGS, wait_scale=1.0) as previous_test:
             worker.send_line(previous_test.triad.servername)
             worker.wait_for_line("holding")
@@ -536,6 +540,7 @@ def test_triad_is_reused_only_if_external_process_has_checked_in(cache, checks_i
             for node in previous_test.triad.nodes:
                 node.kill()
 
+        # ``fresh`` returns the triad for the next test.
         assert (cache.fresh(ONE_SEAT_SETTINGS) is previous_test.triad) is checks_in
 
 

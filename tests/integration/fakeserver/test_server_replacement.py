@@ -18,11 +18,13 @@ ROLES = ("primary", "secondary", "tertiary")
 def run_triad(directory, host_numbers, port, state_mode):
     """Run a node on 127.0.0.N for each host number; yield an HTTP client for the master.
 
-    ``state_mode`` selects how nodes find their state: by directory, cluster ID or the default.
+    ``state_mode`` selects how nodes find their saved state: "folder" passes an explicit directory,
+    "id" passes a cluster ID, and any other value uses the default location.
     """
     lines = [f"SERVER 127.0.0.{number} ANY {port}" for number in host_numbers]
     lines += ["VENDOR palisade", "FEATURE F palisade 1.0 permanent 5 BORROW", ""]
     (directory / "license.dat").write_text("\n".join(lines), "ascii")
+
     with ExitStack() as stack:
         for role, number in zip(ROLES, host_numbers, strict=True):
             home = str(directory / str(number))
@@ -39,6 +41,7 @@ def run_triad(directory, host_numbers, port, state_mode):
         http = stack.enter_context(httpx.Client(trust_env=False))
 
         def has_master_and_standbys():
+            """Point the HTTP client at the master, and return whether both others are standbys."""
             urls = [f"http://127.0.0.{number}:{port}/v1" for number in host_numbers]
             states = [http.get(f"{url}/status").json()["state"] for url in urls]
             http.base_url = urls[1] if states[1] == "master" else urls[0]
@@ -53,6 +56,11 @@ def run_triad(directory, host_numbers, port, state_mode):
 @pytest.mark.skipif(sys.platform != "linux", reason="needs several loopback addresses")
 @pytest.mark.parametrize("state_mode", ["default", "as released", "folder", "id"])
 def test_borrowed_seats_and_cluster_id_survive_server_replacement(tmp_path, state_mode):
+    """Three seats are borrowed, and then two of the servers move to new hosts, one at a time.
+
+    ``state_mode`` selects how nodes find their saved state. "as released" imitates an older
+    version's.
+    """
     (port,) = free_ports(1)
     borrow_body = {
         "feature": "F",

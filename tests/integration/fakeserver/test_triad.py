@@ -172,6 +172,11 @@ def test_queue_position_survives_failover() -> None:
 
 
 def test_only_current_master_writes_debug_log_and_report(tmp_path: Path) -> None:
+    """A seat is checked out on the primary and, after a failover, checked in on the secondary.
+
+    Each node must record only its own time as master. The tertiary, always a standby, records
+    nothing.
+    """
     checkout_id = str(uuid.uuid4())
     with FakeTriad(features={"X": 1}, state_dir=tmp_path, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_until_serving(REQUEST_TIMEOUT_S)
@@ -181,6 +186,8 @@ def test_only_current_master_writes_debug_log_and_report(tmp_path: Path) -> None
         triad.primary.kill()
         request_checkout(triad.secondary, checkout_id, after_term=term)
         request_node(triad.secondary, "DELETE", f"/v1/checkouts/{checkout_id}")
+
+        # The combined usage report has the checkout (OUT) and the check-in (IN) once each.
         lines = triad.report()
         assert [(line["role"], line["event"]) for line in lines] == [
             ("primary", "CONNECTED"),
@@ -190,6 +197,7 @@ def test_only_current_master_writes_debug_log_and_report(tmp_path: Path) -> None
         assert triad.tertiary.report() == ()
         assert triad.tertiary.log_lines() == ()
 
+        # The secondary's debug log starts at its election. Strip each line's time and vendor.
         messages = [line.split(" ", 2)[2] for line in triad.secondary.log_lines()]
         assert messages[0].startswith("TIMESTAMP ")
         assert messages[2:4] == ["Connected to 127.0.0.1", "CONNECTED, master is 127.0.0.1"]
@@ -203,6 +211,7 @@ def test_only_current_master_writes_debug_log_and_report(tmp_path: Path) -> None
             lost_message,
         )
 
+    # Its two report events were also written to disk.
     assert (
         len((tmp_path / "secondary" / "report.jsonl").read_text(encoding="utf-8").splitlines()) == 2
     )
@@ -248,6 +257,10 @@ def test_seat_survives_kill_and_restart_of_primary() -> None:
 
 
 def test_without_primary_is_master_secondary_stays_master_until_frozen() -> None:
+    """With ``primary_is_master=False``, a returning primary does not take the master role back.
+
+    It is elected only when the secondary fails, here by being suspended.
+    """
     checkout_id = str(uuid.uuid4())
     with FakeTriad(
         features={"X": 5},
@@ -272,11 +285,13 @@ def test_without_primary_is_master_secondary_stays_master_until_frozen() -> None
         status = triad.secondary.status()
         assert status is not None
         assert status["state"] != "master"
+        # 421 means "not the master".
         assert request_checkout(triad.secondary, checkout_id)[0] == 421
         assert triad.wait_until_serving(REQUEST_TIMEOUT_S) is triad.primary
 
 
-def test_seat_survives_handover_and_last_node_stops_serving() -> None:
+def test_seat_survives_graceful_stop_and_lone_node_refuses_to_serve() -> None:
+    """Stopping the master hands its seats to the secondary, which needs one peer for a quorum."""
     checkout_id = str(uuid.uuid4())
     # The TTL is long because nothing renews the lease.
     with FakeTriad(features={"X": 5}, ttl_s=30.0, heartbeat_s=FAST_HEARTBEAT_S) as triad:
@@ -324,15 +339,21 @@ def test_stopping_node_is_always_reported_as_standby_or_down(in_process: bool) -
 
 @pytest.mark.parametrize("in_process", [False, True])
 def test_query_to_starting_node_returns_none_until_it_is_ready(in_process: bool) -> None:  # noqa: FBT001
-    """Otherwise a query could consume the node's ready message from the control pipe."""
+    """Otherwise a query could consume the node's ready message from the control pipe.
+
+    ``inside`` queries a node directly. ``looking_inside`` does too, but defers reading the
+    response.
+    """
     with FakeTriad(in_process=in_process, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         primary = triad.primary
         primary.latency(0)  # With any fault active, queries use the control pipe instead of HTTP.
         receive_pending_status = primary.looking_inside("/v1/status")
         primary.kill()
+        # Start the node again, without waiting until it is ready.
         primary._process.launch(primary.faults)
 
         assert receive_pending_status() is None
+        # Only a subprocess is certain not to be ready yet.
         assert in_process or primary.inside("/v1/status") is None
 
         primary._process.wait_ready()
@@ -340,11 +361,17 @@ def test_query_to_starting_node_returns_none_until_it_is_ready(in_process: bool)
 
 
 def test_restarted_triad_restores_seats_cluster_id_and_term(tmp_path: Path) -> None:
+    """Repeating a checkout after a full restart must return the saved grant, not a new one.
+
+    It has status 200 instead of 201 and the same sequence number. The election term keeps
+    increasing.
+    """
     checkout_id = str(uuid.uuid4())
     with FakeTriad(
         features={"X": 5}, ttl_s=30.0, state_dir=tmp_path, heartbeat_s=FAST_HEARTBEAT_S
     ) as triad:
         grant = checkout_on_master(triad, checkout_id)[1]
+
     with FakeTriad(
         features={"X": 5}, ttl_s=30.0, state_dir=tmp_path, heartbeat_s=FAST_HEARTBEAT_S
     ) as triad:

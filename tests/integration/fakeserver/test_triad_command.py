@@ -98,6 +98,7 @@ def start_palclient_triad(*arguments: str) -> subprocess.Popen[str]:
 @pytest.mark.parametrize("quit_command", ["quit", "exit"])
 @pytest.mark.long
 def test_palclient_triad_prints_ini_and_runs_commands_until_quit(quit_command: str) -> None:
+    """Type a session into the interactive prompt. Invalid commands must not end it."""
     with start_palclient_triad("--feature", "X=1", "--heartbeat", "1") as process:
         out, err = process.communicate(
             "status\n\nkill tertiary\nsink primary\nslow"
@@ -105,6 +106,7 @@ def test_palclient_triad_prints_ini_and_runs_commands_until_quit(quit_command: s
             timeout=WAIT_TIMEOUT_S,
         )
 
+    # The output starts with INI settings for clients, and the URL of the control API.
     assert process.returncode == 0
     assert re.match(
         r"\[Network\]\nSERVERNAME=\d+@127\.0\.0\.1,\d+@127\.0\.0\.1,\d+@127\.0\.0\.1\n\nControl:"
@@ -117,8 +119,12 @@ def test_palclient_triad_prints_ini_and_runs_commands_until_quit(quit_command: s
         r"^primary +\d+@127\.0\.0\.1 +master +term 1$", out, flags=re.MULTILINE
     )
     assert len(master_lines) == 1
+
+    # The kill appears in the journal and in the node's status.
     assert re.search(r"^\d+\.\d{3} tertiary  killed \{\}$", out, flags=re.MULTILINE)
     assert re.search(r"^tertiary +\d+@127\.0\.0\.1 +down", out, flags=re.MULTILINE)
+
+    # "sink" is not a command, and "slow" was given no latency.
     assert "Unknown fault 'sink'" in err
     assert "slow requires latency_s." in err
     assert err.endswith(f"{help_text()}\n")
@@ -130,7 +136,11 @@ def test_palclient_triad_prints_ini_and_runs_commands_until_quit(quit_command: s
 def test_page_option_opens_browser_if_available(
     browser: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """BROWSER is unset, a missing file, or a script that records its URL. None is an error."""
+    """``--page`` opens the triad's web page, but must not fail on a machine without a browser.
+
+    ``browser`` is None (unset), "missing" (no such file) or "browser" (a script that records its
+    URL).
+    """
     for name in ("BROWSER", "DISPLAY", "WAYLAND_DISPLAY"):
         monkeypatch.delenv(name, raising=False)
     url_file = tmp_path / "opened"
@@ -138,6 +148,7 @@ def test_page_option_opens_browser_if_available(
     (tmp_path / "browser").chmod(0o700)
     if browser:
         monkeypatch.setenv("BROWSER", str(tmp_path / browser))
+
     with start_palclient_triad("--page", "--json") as process:
         if browser == "browser":
             wait_for(lambda: url_file.exists() and url_file.read_text("ascii"), "it is opened")
@@ -163,11 +174,14 @@ def test_palclient_triad_reports_options_error_at_start_and_reread(tmp_path: Pat
 
 
 def test_reread_command_applies_changed_options_file(tmp_path: Path) -> None:
+    """The user ann is denied until the EXCLUDE rule is removed and "reread" is typed."""
     options = tmp_path / "options"
     options.write_text("EXCLUDE X USER ann\n", encoding="ascii")
     with start_palclient_triad("--feature", "X=1", "--options", str(options)) as process:
         assert process.stdin is not None
         assert process.stdout is not None
+
+        # Read the startup output, up to its last line.
         servername = next(
             line for line in process.stdout if line.startswith("SERVERNAME=")
         ).removeprefix("SERVERNAME=")
@@ -208,6 +222,7 @@ def test_reread_command_applies_changed_options_file(tmp_path: Path) -> None:
         assert [process.stdout.readline().split()[0] for _ in range(2)] == ["secondary", "tertiary"]
         assert checkout_as_ann() == 201
 
+        # The usage report lists the election, the denial and the checkout.
         report_lines = [
             send_command("report"),
             process.stdout.readline(),
