@@ -52,7 +52,11 @@ def start_solver(tmp_path):
     """
     with ExitStack() as stack:
 
-        def start(signal_behavior, script="{}\necho done"):
+        def start_from_script(signal_behavior, script="{}\necho done"):
+            """Run the solver from a shell script, in which ``{}`` stands for its command line.
+
+            Return the process tree, the solver's PID, and a stream of its output.
+            """
             server = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
             server.settimeout(WAIT_TIMEOUT_S)
             (tmp_path / "solver.py").write_text(SOLVER_PROGRAM)
@@ -60,15 +64,18 @@ def start_solver(tmp_path):
             command_line = f'"{sys.executable}" "{tmp_path / "solver.py"}" {port} {signal_behavior}'
             script_path = tmp_path / "solver.bat"
             script_path.write_text(script.format(command_line))
+
             tree = ProcessTree([str(script_path)] if IS_WINDOWS else ["sh", str(script_path)])
             stack.enter_context(tree.root)
             stack.callback(tree.kill)
+
+            # The solver connects back, and sends its PID as the first line.
             connection = stack.enter_context(server.accept()[0])
             connection.settimeout(WAIT_TIMEOUT_S)
             solver_output = stack.enter_context(connection.makefile("rb"))
             return tree, int(solver_output.readline()), solver_output
 
-        yield start
+        yield start_from_script
 
 
 @pytest.mark.parametrize(

@@ -48,8 +48,12 @@ def test_take_ownership_sets_owner_to_current_user_or_administrators(tmp_path):
 def test_lock_state_dir_takes_ownership_of_empty_directory(
     tmp_path, other_user_paths, relative_path
 ):
-    """This includes the parent of a service's state directory."""
+    """Another user could create the directory in advance to gain access to the server's state.
+
+    ``relative_path`` is the service's state directory, its parent, or a custom one ("elsewhere").
+    """
     (tmp_path / relative_path).mkdir(parents=True)
+    # Make the directory appear to belong to another user.
     other_user_paths.add(str(tmp_path / relative_path))
     with lock_state_dir(
         tmp_path / relative_path if relative_path == "elsewhere" else directory.SERVICE_STATE_DIR

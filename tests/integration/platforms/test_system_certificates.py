@@ -43,7 +43,8 @@ def test_every_reconnect_passes_certificate_chain_to_system_verifier(triad, monk
     [pytest.param("untrusted", marks=skip_on_wine("it accepts unknown authorities")), "other_name"],
 )
 def test_certificate_rejected_by_system_produces_tls_advice(triad, fault):
-    """Windows uses different verification error codes than OpenSSL."""
+    """The error must explain the fix, although Windows uses other error codes than OpenSSL."""
+    # Make the node present a certificate that is untrusted, or for another host name.
     triad.tertiary.play(fault)
     with Client(f"{triad.tertiary.port}@localhost", tls=True) as client:
 

@@ -47,6 +47,8 @@ def etcd(directory):
         triad.write_license("PRIMARY_IS_MASTER HEARTBEAT_INTERVAL=3", **FEATURES)
         for node in triad.nodes:
             (node.directory / f"{triad.vendor}.opt").write_text(OPTIONS)
+
+        # Start the secondary last, so that the primary is elected. ``start`` returns the master.
         triad.start(triad.primary, triad.nodes[2])
         yield triad.start(triad.nodes[1]), triad.nodes[2]
 

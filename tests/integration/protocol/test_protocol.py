@@ -110,8 +110,12 @@ def test_borrow_is_limited_by_license_duration_and_lowwater_rule(master):
     grant = master.checkout(for_s=10**6).body
     since, until = (datetime.fromisoformat(grant[n]) for n in ("granted_at", "borrowed_until"))
     assert abs(until - since - timedelta(hours=24)) <= timedelta(seconds=1)
+
+    # Neither repeating the request nor a renewal changes the expiry.
     assert master.checkout(grant["id"], for_s=60).body["borrowed_until"] == grant["borrowed_until"]
     assert not master.renews(grant["id"])
+
+    # A second borrow is denied. The first is listed under "lingering", and can be returned early.
     assert master.checkout(for_s=60).problem == "borrow-lowwater"
     assert len(master.pool()["lingering"]) == 1
     assert master.checkin(grant["id"]).body["returned"]

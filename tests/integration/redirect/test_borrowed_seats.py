@@ -36,6 +36,11 @@ def redirect_notes(tmp_path, capsys):
 
 
 def test_borrowed_seats_note_needs_verify_filter_and_different_cluster(redirect_notes, new_servers):
+    """When clients move to another cluster, ``redirect`` reports seats borrowed from the old one.
+
+    It does so only with both --verify and a filter (--from or --from-host) that names the old
+    servers.
+    """
     # Another name for the same cluster gets no note.
     assert (
         redirect_notes(

@@ -443,6 +443,8 @@ def test_check_exits_with_9_if_no_file_matches_filter(redirect_cli: RedirectComm
 
     # Without --check, it is not an error.
     assert redirect_cli("--to", NEW_TRIAD, "--from-host", "typo", ".").code == 0
+
+    # With a filter that matches, --check reports a pending change (3).
     assert redirect_cli("--to", NEW_TRIAD, "--from-host", "old*", "--check", ".").code == 3
 
 
@@ -839,7 +841,11 @@ def test_undo_hint_quotes_paths_of_zipapp_and_journal(
 def test_zipapp_runs_commands_without_installed_packages(
     redirect_cli: RedirectCommandRunner,
 ) -> None:
-    """The single-file tool needs only Python. It is slow to build, so one test covers it all."""
+    """Build the single-file tool, and run its commands in a Python without site-packages.
+
+    A failure usually means that the archive is missing a module. It is slow to build, so one test
+    also covers its license files and help text.
+    """
     subprocess.run(
         [sys.executable, ROOT / "tools" / "pyz.py", redirect_cli.directory / "one.pyz"], check=True
     )
@@ -867,7 +873,7 @@ def test_zipapp_runs_commands_without_installed_packages(
             timeout=30,
         )
 
-    # The other commands find all the modules that they import, even when they fail.
+    # Commands besides redirect find all their imports, even when no server is reachable.
     assert run_zipapp("config", "--ini", "x.ini").stdout.startswith(
         f"SERVERNAME={OLD_TRIAD}\nfrom --ini, file "
     )

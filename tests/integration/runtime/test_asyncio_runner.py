@@ -163,12 +163,14 @@ def count_open_descriptors() -> int:
 def test_run_returns_flow_result_or_raises_flow_error() -> None:
 
     def flow(requests: tuple[PendingRequest, ...]) -> Flow[str]:
+        """Return "done" if there are no requests. Otherwise, raise while the first is pending."""
         for request in requests:
             yield FlowStep(start=(request,), wake_at=monotonic() + 0.02)
             raise PalError("no")
         return "done"
 
     async def scenario(transport: DefaultTransport) -> None:
+        """Check both outcomes, and that the error closes the pending request's connection."""
         assert await run(flow(()), transport) == "done"
         with faulty_servers.StubServer(faulty_servers.never_responds) as server:
             with pytest.raises(PalError, match="no"):
@@ -181,6 +183,7 @@ def test_run_returns_flow_result_or_raises_flow_error() -> None:
 def test_flow_receives_responses_while_another_request_hangs() -> None:
 
     async def scenario(transport: DefaultTransport) -> None:
+        """Check that requests 2 to 4 get their responses while request 1 hangs."""
         with (
             faulty_servers.StubServer(faulty_servers.never_responds) as silent_server,
             faulty_servers.StubServer(faulty_servers.responds_ok) as healthy_server,
@@ -205,9 +208,11 @@ def test_flow_receives_responses_while_another_request_hangs() -> None:
 def test_timers_never_fire_early_and_cancelled_request_yields_no_event() -> None:
 
     async def scenario(transport: DefaultTransport) -> None:
+        """Check that a flow that cancels its only request receives nothing but timer events."""
         with faulty_servers.StubServer(faulty_servers.never_responds) as server:
 
             def flow() -> Flow[list[FlowEvent]]:
+                """Start and cancel a request during three timed waits; return the events."""
                 started_at = monotonic()
                 events = [
                     (yield FlowStep(start=(make_request(server.port),), wake_at=started_at + 0.03))
@@ -228,6 +233,7 @@ def test_response_to_cancelled_request_is_discarded() -> None:
     """Two responses arrive together. On the first, the flow cancels the other request."""
 
     async def scenario(transport: DefaultTransport) -> None:
+        """Check that a response is not delivered once its request has been cancelled."""
         with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
             # Open two connections in advance.
             await asyncio.gather(
@@ -257,6 +263,7 @@ def test_stopping_flow_raises_error_and_closes_connection() -> None:
     """Closing a client aborts its pending requests in this way."""
 
     async def scenario(transport: DefaultTransport) -> None:
+        """Stop a flow during a request, and check that it raises and closes its connection."""
         with faulty_servers.StubServer(faulty_servers.never_responds) as server:
             active_flows: set[StoppableFlow] = set()
             task = asyncio.create_task(
@@ -280,6 +287,7 @@ def test_cancelled_request_leaks_no_connection_or_task(
     """Depending on the delay, the request is cancelled before or during connect, send or read."""
 
     async def scenario(transport: DefaultTransport) -> None:
+        """Cancel a request after ``loop_iterations``, and check that nothing leaks."""
         with faulty_servers.StubServer(faulty_servers.never_responds) as server:
             task = asyncio.create_task(
                 run(single_request_flow(make_request(server.port)), transport)
@@ -306,6 +314,7 @@ def test_request_waiting_for_dns_starts_no_task_and_can_be_cancelled() -> None:
         return ()
 
     async def scenario() -> None:
+        """Check that a request blocked on DNS has no helper task, and can be cancelled."""
         request_task = asyncio.create_task(
             run(single_request_flow(make_request(27000, host="lic1.example")), transport)
         )
@@ -353,6 +362,7 @@ def test_other_thread_can_wake_flow_before_and_during_wait() -> None:
 def test_callback_queue_delivers_in_order_on_loop_and_drops_oldest() -> None:
 
     async def scenario(_: DefaultTransport) -> None:
+        """Check that callbacks run in order on the loop, and that overflow drops the oldest."""
         received: list[int] = []
         dropped: list[int] = []
         callback_threads: set[int] = set()
@@ -492,6 +502,7 @@ def test_request_with_earliest_deadline_times_out_first() -> None:
     """All requests of a flow share one timer, which must be set to the earliest deadline."""
 
     async def scenario(transport: DefaultTransport) -> None:
+        """Check that of two hanging requests, the one with the shorter timeout fails first."""
         with faulty_servers.StubServer(faulty_servers.never_responds) as server:
 
             def flow() -> Flow[FlowEvent]:

@@ -99,6 +99,7 @@ def test_flow_receives_responses_while_another_request_hangs(
     ):
 
         def flow() -> Flow[list[FlowEvent]]:
+            """Start one request that hangs and three that succeed; return three events."""
             events = [
                 (
                     yield FlowStep(
@@ -153,6 +154,7 @@ def test_timers_never_fire_early_and_cancelled_request_yields_no_event(
     with faulty_servers.StubServer(faulty_servers.never_responds) as server:
 
         def flow() -> Flow[list[FlowEvent]]:
+            """Start and cancel a request during three timed waits; return the resulting events."""
             started_at = monotonic()
             events = [(yield FlowStep(start=(request_to(server),), wake_at=started_at + 0.03))]
             server.request_received.wait(TIMEOUT_S)

@@ -72,13 +72,17 @@ def request_threads() -> set[threading.Thread]:
 def test_async_client_api_works_on_every_loop_type(
     loop_factory: LoopFactory, triad: FakeTriad
 ) -> None:
+    """A smoke test of ``AsyncClient``. Closing it must release all seats and worker threads."""
 
     async def main() -> None:
+        """Check out 20 seats concurrently, query usage and status, and check one seat in."""
         async with AsyncClient(triad.servername) as client:
             leases = await asyncio.gather(*(client.checkout("X") for _ in range(20)))
             assert {lease.state for lease in leases} == {LeaseState.HELD}
             assert [pool.in_use for pool in await client.usage()] == [20]
             assert len((await client.status()).nodes) == 3
+
+            # ``wait_lost`` times out while the seat is held, and returns True after the check-in.
             assert not await leases[0].wait_lost(0.02)
             wait_lost_task = asyncio.create_task(leases[0].wait_lost())
             await yield_to_loop()
@@ -108,6 +112,7 @@ def test_cancelled_checkout_leaks_no_seat_or_descriptor(
             await result.checkin()
 
     async def main() -> None:
+        """Cancel checkouts at successive points, and check that no descriptor or seat leaks."""
         loop = asyncio.get_running_loop()
         initial_count = (
             count_watched_descriptors(loop) if isinstance(loop, asyncio.SelectorEventLoop) else 0
@@ -147,6 +152,7 @@ def test_refusal_timeout_and_cancellation_work_on_every_loop_type(
 ) -> None:
 
     async def main() -> None:
+        """Check that refused, timed-out and cancelled requests fail correctly and disconnect."""
         transport = DefaultTransport()
         with (
             faulty_servers.closed_port() as port,

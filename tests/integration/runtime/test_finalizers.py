@@ -81,6 +81,7 @@ def test_checkin_from_finalizer_at_any_line_neither_deadlocks_nor_leaks(
 
     A trace function forces that once at each line that may touch shared state.
     """
+    # Shorten the time that a finalizer waits for another thread to perform its check-in.
     monkeypatch.setattr("palclient.runtime.reentry.HAND_OFF_S", 0.01)
     leases = [client.checkout("X") for _ in range(900)]
     lease_ids = {lease.id for lease in leases}
@@ -88,21 +89,29 @@ def test_checkin_from_finalizer_at_any_line_neither_deadlocks_nor_leaks(
     trace_lock = threading.Lock()
 
     def finalize_one_lease(frame, _event, _argument):
+        """A trace function that garbage-collects a lease at each new line that uses shared state.
+
+        It returns itself to keep tracing a frame, or None to skip frames of unrelated modules.
+        """
         module = frame.f_globals.get("__name__", "")
         if not module.startswith(("palclient.", "httpcore.")):
             return None
+
         line = (frame.f_code, frame.f_lineno)
         has_shared_state = module.startswith(("palclient.runtime", "palclient.transport")) or (
             module.endswith(("session", "lease_table", "family", "connection_pool"))
         )
         if has_shared_state and line not in visited_lines and trace_lock.acquire(blocking=False):
             visited_lines.add(line)
+            # Skip event callbacks, where no lock is held and a check-in may wait for the server.
             if leases and frame.f_code.co_name != "call_listener":
+                # This object is unreachable immediately, and its finalizer checks the lease in.
                 CyclicLeaseOwner(leases.pop())
                 gc.collect(0)
             trace_lock.release()
         return finalize_one_lease
 
+    # Trace one checkout and check-in, either on this thread or on the client's worker threads.
     set_trace = sys.settrace if traced_thread == "caller" else threading.settrace
     previous_trace = sys.gettrace() if traced_thread == "caller" else threading.gettrace()
     client._provider.open().route.drop_connections()  # only new worker threads are traced
@@ -260,6 +269,7 @@ def test_node_locked_checkin_in_signal_handler_emits_returned_event(client, loca
 
 
 def test_garbage_collected_async_node_locked_lease_logs_warning(local_license, caplog):
+    """Forgetting to check in must warn even if the lease comes from a local license file."""
     local_license.write("CAM")
 
     async def checkout_and_discard():
@@ -268,6 +278,7 @@ def test_garbage_collected_async_node_locked_lease_logs_warning(local_license, c
 
     with pytest.warns(ResourceWarning, match="dropped"):
         asyncio.run(checkout_and_discard())
+    # Exactly one warning is logged, and it starts with the feature's name.
     assert [text[:4] for text in caplog.messages if DROPPED_LEASE_WARNING in text] == ["CAM:"]
 
 

@@ -45,7 +45,11 @@ class KeyboardInterruptInjector:
         self.location = ""
 
     def __call__(self, frame: FrameType, event: str, _argument: object) -> None:
-        """Count down at each function entry or C return in palclient, and interrupt at zero."""
+        """A ``sys.setprofile`` hook that simulates Ctrl-C at the nth call or C return in palclient.
+
+        It skips finalizers, where Python ignores KeyboardInterrupt, and ``Value.__init__``, where
+        an interrupt has the same effect as in the ``__post_init__`` that follows.
+        """
         if (
             event in ("call", "c_return")
             and frame.f_code.co_filename.startswith(PACKAGE_DIRECTORY)
@@ -125,10 +129,13 @@ def test_ctrl_c_during_first_checkout_leaves_client_usable(stride: int) -> None:
     An interrupt must leave none of this permanently half initialized.
     """
     with faulty_servers.StubServer(StubMaster()) as server:
+        # Interrupt each new client ``stride`` call or return points later than the previous one.
         for point_number in count(1, stride):
             events: list[Event] = []
             with Client(f"{server.port}@localhost", on_event=events.append) as client:
                 location = interrupt_checkout(partial(client.checkout, "X"), point_number)
+
+                # The next checkout must have a running renewal thread, and deliver its event.
                 with client.checkout("X") as lease:
                     renewal_thread_exited = client._provider.open().renewal_thread._exit_event
                     assert renewal_thread_exited is not None, location
@@ -142,6 +149,7 @@ def test_ctrl_c_during_first_checkout_leaves_client_usable(stride: int) -> None:
 
     # Collect now, while ResourceWarnings are ignored, instead of during a later test.
     gc.collect()
+    # Guard against a vacuous pass: a checkout has hundreds of such points.
     assert point_number > 300
 
 

@@ -98,13 +98,18 @@ def stop_with_signal(child, signum):
 @pytest.mark.skipif("_curses" in sys.builtin_module_names, reason="ncurses is linked statically")
 @pytest.mark.parametrize("wait", ["wait_in_python()", "wait_in_c()"])
 def test_sigterm_in_curses_releases_seat_and_restores_terminal(server, terminal, wait):
+    """ncurses has a C handler for SIGTERM, which restores the terminal and exits with code 1.
+
+    The seat must be released first, whether ``wait`` blocks the application in Python or in C.
+    """
     original_modes = termios.tcgetattr(terminal)
     with start_application(server, CURSES.format(terminal=os.ttyname(terminal)), wait) as child:
         child.wait_for_line("ready")
         assert termios.tcgetattr(terminal) != original_modes
         child.process.terminate()
         exit_code = child.process.wait(60)
-        child.process.stdin.close()  # Ends the shell of wait_in_c().
+        child.process.stdin.close()  # Ends the shell on which the C variant blocks.
+
     assert exit_code == 1
     assert server.pool()["in_use"] == 0
     assert termios.tcgetattr(terminal) == original_modes

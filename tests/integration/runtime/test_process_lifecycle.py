@@ -618,8 +618,12 @@ def test_sigterm_to_forked_child_does_not_release_parent_seat(triad: FakeTriad) 
         TERMINATE_FORKED_CHILD_PROGRAM, triad.servername, environment=IGNORE_FORK_WARNING
     ) as application:
         application.wait_for_line("held")
+
+        # Tell the application to terminate its forked child.
         application.send_line()
         assert application.wait_for_line("child ended") == f"child ended by {signal.SIGTERM}"
+
+        # Tell it to print the state of its own lease, and then exit.
         application.send_line()
         application.wait_for_line("held")
         assert application.wait_for_exit() == 0

@@ -32,6 +32,8 @@ def request_threads():
 
 @pytest.mark.long
 def test_many_blocked_checkouts_use_few_threads_and_do_not_delay_renewal():
+    """While 1,000 checkouts wait for a stalled server, an existing lease must still be renewed."""
+    # A request handler that acts as a license server with 2,000 seats.
     respond = fakeserver.answer({"X": 2000})
     allow_checkouts = threading.Event()
     existing_threads = request_threads()
@@ -46,6 +48,7 @@ def test_many_blocked_checkouts_use_few_threads_and_do_not_delay_renewal():
         _adapter_for = Client._adapter_for
 
     async def main():
+        """Renew a lease while 1,000 checkouts are blocked; then unblock and return them."""
         async with ThreadedAsyncClient(
             "1@a", transport=httpx.MockTransport(handler), timeout=150
         ) as client:
@@ -55,7 +58,7 @@ def test_many_blocked_checkouts_use_few_threads_and_do_not_delay_renewal():
             allow_checkouts.clear()
             checkouts = asyncio.gather(*(client.checkout("X") for _ in range(1000)))
             await asyncio.sleep(0)
-            lease._session.leases.make_all_due(0)
+            lease._session.leases.make_all_due(0)  # force a renewal
             wait_until(lambda: client.counters.renewals, "the lease is renewed")
             assert len(request_threads() - existing_threads) <= workers.THREADS_PER_NODE + 2
 
@@ -113,6 +116,7 @@ def test_request_sees_context_variables_of_caller():
     """Tracing libraries store the parent span in a context variable."""
     span = ContextVar("span")
     seen_spans = []
+    # A request handler that acts as a license server.
     respond = fakeserver.answer({"X": 1})
 
     def record_span(request):

@@ -256,6 +256,11 @@ def test_pool_terminates_worker_that_holds_gil(start_pool):
 
 
 def test_terminated_busy_worker_releases_seat_through_inherited_handler(server, start_pool):
+    """The parent installs the signal handlers, and then forks a multiprocessing pool.
+
+    Closing the pool sends SIGTERM to a worker that is still running a task.
+    """
+    # Make that task hold a seat while it waits.
     source = "import palclient; palclient.install_signal_handlers()" + BUSY_WORKER_PROGRAM.replace(
         "hold_gil", "hold_seat"
     )

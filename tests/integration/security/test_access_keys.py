@@ -131,16 +131,21 @@ def test_ini_error_does_not_reveal_key_after_missing_newline(server, tmp_path, m
 
 @pytest.mark.parametrize("key, exit_code", [(VALID_KEY, 0), (WRONG_KEY, 7)])
 def test_cli_commands_send_key_and_never_reveal_it(server, tmp_path, capsys, key, exit_code):
-    """Commands that need the key exit with ``exit_code``. Every test key contains "-secret-"."""
+    """Run each command with a valid or wrong access key, both of which contain "-secret-".
+
+    Commands that need the key exit with ``exit_code``, which is 0 only for the valid one.
+    """
     ini_option = ["--ini", str(write_ini(tmp_path, server, f"\nLICENSE_ACCESS_KEY={key}"))]
     assert cli.main(["status", *ini_option]) == 0
     assert cli.main(["status", *ini_option, "--usage"]) == exit_code
     assert cli.main(["exec", *ini_option, "F", "--", sys.executable, "-c", ""]) == exit_code
     assert cli.main(["borrow", *ini_option, "F", "--for", "1h"]) == exit_code
     assert cli.main(["config", *ini_option]) == cli.main(["config", *ini_option, "--json"]) == 0
+    # These two run only so that their output can be searched for the key.
     cli.main(["redirect", ini_option[1], "--to", "1@127.0.0.1", "--dry-run"])
     cli.main(["doctor", *ini_option, "--timeout", "30", "--bundle", str(tmp_path / "bundle.zip")])
 
+    # The output says where the key is configured, but masks its value.
     output = "".join(capsys.readouterr())
     assert "client.ini, line 3" in output
     assert " LICENSE_ACCESS_KEY=***" in output
@@ -150,6 +155,7 @@ def test_cli_commands_send_key_and_never_reveal_it(server, tmp_path, capsys, key
 
 
 def test_fake_triad_requires_access_key_on_every_node(tmp_path):
+    """A client without the key is denied by whichever node it reaches, not only by the master."""
     with FakeTriad(
         {"X": 1}, access_key=VALID_KEY, signed=True, heartbeat_s=SLOW_HEARTBEAT_S
     ) as triad:
@@ -163,7 +169,7 @@ def test_fake_triad_requires_access_key_on_every_node(tmp_path):
         ):
             client.checkout("X")
 
-        # The triad's own helpers supply the key.
+        # The triad supplies the key in the INI file that it writes, and in its own usage queries.
         with Client(ini=triad.write_ini(tmp_path / "a.ini")) as client, client.checkout("X"):
             assert triad.usage()["features"][0]["in_use"] == 1
             assert triad.primary.inside("/v1/usage")["features"][0]["in_use"] == 1

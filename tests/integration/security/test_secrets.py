@@ -44,6 +44,10 @@ def test_secrets_appear_in_no_output_log_or_state_file(
     caplog: pytest.LogCaptureFixture,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    """Exercise a triad, the client and the CLI, and search all that they produce for secrets.
+
+    The secrets are the private signing and TLS keys, and the secret shared by the nodes.
+    """
     caplog.set_level(logging.DEBUG)
     for name in ("HOME", "XDG_STATE_HOME", "WIN_PD_OVERRIDE_LOCAL_APPDATA"):
         monkeypatch.setenv(name, str(tmp_path / "user"))
@@ -51,6 +55,7 @@ def test_secrets_appear_in_no_output_log_or_state_file(
     bundle = tmp_path / "bundle.zip"
     state = tmp_path / "state"
     assert cli.main(["license", "keygen", str(key_file)]) == 0
+
     outputs: list[str] = []
     with FakeTriad(
         features={"X": 2}, signed=True, tls=True, state_dir=state, heartbeat_s=FAST_HEARTBEAT_S
@@ -87,10 +92,12 @@ def test_secrets_appear_in_no_output_log_or_state_file(
         outputs += [repr(node._process.settings) for node in triad.nodes]
         if sys.platform == "linux":
             outputs += read_command_lines_and_environments(triad.secondary.pid, triad.tertiary.pid)
+
     with zipfile.ZipFile(bundle) as file:
         outputs += [file.read(name).decode() for name in file.namelist()]
     captured = capsys.readouterr()
     outputs += [captured.out, captured.err, caplog.text]
+    # Make sure that output and logs were really captured.
     assert "X" in captured.out
     assert caplog.records
 
@@ -106,6 +113,7 @@ def test_secrets_appear_in_no_output_log_or_state_file(
             match = re.search(re.escape(secret), text, re.IGNORECASE)
             assert match is None, f"{name}: {text[max(0, match.start() - 200) : match.start()]}"
 
+    # Of the PEM files, other users may read only the public CA certificate.
     if os.name == "posix":
         non_private_files = [
             path for path in tmp_path.rglob("*.pem*") if path.stat().st_mode & 0o077

@@ -452,6 +452,10 @@ def test_feature_missing_from_all_licenses_is_denied_immediately() -> None:
 
 @pytest.mark.long
 def test_denial_of_unlicensed_feature_needs_two_of_three_servers():
+    """The license has no feature X. That is a final denial only if a majority of servers agree.
+
+    A single server might have an outdated license, so its response causes a retryable error.
+    """
     with (
         FakeTriad(
             features={"Y": 1}, signed=True, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S

@@ -29,7 +29,11 @@ class ConnectionDroppingFirewall:
         self.forwarded_targets: list[str] = []
 
     def __call__(self, connection: faulty_servers.StubConnection) -> None:
-        """Respond as the master, unless the firewall has dropped this connection."""
+        """Act as a license server behind a firewall, and record each request's path.
+
+        Connections older than ``first_live_connection`` get no response, as if their packets were
+        dropped. On the others, the lease TTL is shortened so that renewals come soon.
+        """
         while request := connection.read_request():
             target = request.decode("ascii").split(" ", 2)[1]
             if connection.number < self.first_live_connection:

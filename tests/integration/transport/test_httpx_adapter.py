@@ -308,7 +308,11 @@ def test_grant_rejected_for_cluster_mismatch_is_checked_in() -> None:
     """
     methods = []
 
-    def handler(request: httpx.Request) -> httpx.Response:
+    def respond_with_changing_cluster_id(request: httpx.Request) -> httpx.Response:
+        """Act as server "a": first report an election, then grant under another cluster ID.
+
+        All other servers refuse the connection.
+        """
         if request.url.host != "a":
             raise httpx.ConnectError("refused")
         methods.append(request.method)
@@ -316,13 +320,16 @@ def test_grant_rejected_for_cluster_mismatch_is_checked_in() -> None:
         if len(methods) == 1:
             electing = {"type": "urn:palclient:problem:electing", "cluster": "none", "term": 0}
             return httpx.Response(503, json=identity | electing)
+
         echoed_fields = json.loads(request.content or b"{}") | {
             "id": request.url.path.split("/")[-1]
         }
         grant = {"seq": 1, "ttl_s": 60, "renew_s": 20, "granted_at": "2030-01-01T00:00:00Z"}
         return httpx.Response(201, json=identity | echoed_fields | grant | {"waited_s": 0})
 
-    with Client("1@a,2@b,3@c", transport=httpx.MockTransport(handler)) as client:
+    with Client(
+        "1@a,2@b,3@c", transport=httpx.MockTransport(respond_with_changing_cluster_id)
+    ) as client:
         with pytest.raises(PalError):
             client.checkout("F", timeout=1)
         wait_until(lambda: set(methods) - {"PUT"}, "a check-in follows the checkouts")

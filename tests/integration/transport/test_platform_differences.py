@@ -26,7 +26,11 @@ from tests.support.transport.tls import CA, trusted_server_context, with_tls
 
 
 def test_truststore_connects_during_stalled_handshake_without_resumption():
-    """truststore locks its context during a handshake, and cannot verify a resumed session."""
+    """Check the workarounds for two limitations of the truststore library.
+
+    It locks its context during a handshake, yet a stalled server must not block other connections.
+    It also cannot verify a resumed TLS session, so none may be resumed.
+    """
     context = truststore.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     resumed = []
     context.load_verify_locations(cadata=CA.cert_pem.bytes().decode())
@@ -40,11 +44,13 @@ def test_truststore_connects_during_stalled_handshake_without_resumption():
         faulty_servers.StubServer(faulty_servers.never_responds) as silent_server,
         faulty_servers.StubServer(with_tls(trusted_server_context(), serve)) as server,
     ):
+        # Start a handshake that never completes.
         stalled_exchange = transport.exchange(
             make_request(silent_server.port, response_timeout_s=3600), ThreadWaker()
         )
         stalled_exchange.advance(monotonic())
         wait_until(lambda: silent_server.connections, "the handshake has started")
+
         for _ in range(3):
             expect_response(transport, make_request(server.port, host="localhost"))
         stalled_exchange.cancel()

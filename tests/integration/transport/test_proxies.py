@@ -56,12 +56,15 @@ def test_invalid_proxy_url_is_rejected_without_leaking_password(invalid_url, tmp
 
 
 def test_unreachable_proxy_is_reported_and_not_bypassed(monkeypatch):
+    """The server is up, but the proxy is down. The client must not connect directly."""
     with (
         faulty_servers.StubServer(StubMaster()) as server,
         faulty_servers.closed_port() as closed_port,
     ):
         monkeypatch.setenv("PALCLIENT_PROXY", f"http://ann:secret@127.0.0.1:{closed_port}")
         assert f"proxy http://***@127.0.0.1:{closed_port}: " in checkout_error_message(server.port)
+
+        # ``doctor`` diagnoses the same cause: "no-proxy" means that the proxy is unreachable.
         checks = doctor(servers=f"{server.port}@127.0.0.1", timeout=20).checks
         assert [check.reason for check in checks if check.reason] == ["no-proxy"]
         assert not server.connections

@@ -36,6 +36,7 @@ def standby(role, *, takes_over=False, problem="not-master", **overrides):
     master = "primary" if problem == "not-master" else None
     status = {**MASTER_STATUS, "role": role, "state": "standby", "master": master, **overrides}
     error = {**status, **problem_body(problem)}
+    # A long poll waits for a later term if a master is known, and otherwise for any master.
     long_poll_header = f"After-Term: {TERM}".encode() if master else b"Prefer: wait"
 
     is_master = threading.Event()
@@ -66,7 +67,11 @@ def start_servers(monkeypatch):
     """
     with ExitStack() as stack:
 
-        def start(behaviors):
+        def start_behind_dns_name(behaviors):
+            """Start a stub server at each address that has a behavior, all on the same port.
+
+            Return a SERVERNAME that resolves to all the addresses, and the servers by address.
+            """
             stub_dns_name(monkeypatch, "pool.test", behaviors)
             servers = {}
             port = 0
@@ -78,7 +83,7 @@ def start_servers(monkeypatch):
                     port = server.port
             return f"{port}@pool.test", servers
 
-        yield start
+        yield start_behind_dns_name
 
 
 def skip_unless_bindable(address):
