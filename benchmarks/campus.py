@@ -98,6 +98,7 @@ class ClientFleet:
     """A server and its simulated clients, each with one seat and its own TLS connection."""
 
     def __init__(self, stack, size, *flags):
+        """Start a TLS server with ``flags``, and connect ``size`` clients with one lease each."""
         self._deployment = stack.enter_context(
             sites.run_single_server("--ttl", TTL_S, *flags, has_tls=True)
         )
@@ -109,6 +110,7 @@ class ClientFleet:
         self._client_numbers = cycle(range(size))
         # Let the server notice that the connections used for the checkouts have closed.
         time.sleep(0.1)
+        # A first round of renewals opens every client's connection.
         self._renew(size)
 
     def measure_renewal_cpu_s(self):

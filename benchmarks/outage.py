@@ -143,12 +143,16 @@ def run_episode(
     the servers.
     """
     raise_descriptor_limit()
-    size = round(full_scale_clients * share)
+    client_count = round(full_scale_clients * share)
+    # On a machine slower than the reference, give the servers proportionally more CPU time.
     slowdown = max(1, _measure_handshake_cpu_s(KEY_TYPES["rsa"]) / REFERENCE_HANDSHAKE_S)
     cores = min(1, share * slowdown)
+
     with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
         site = SiteCredentials(Path(directory), has_tls=True, key_type=key_type)
         ports, kill_master = EPISODES[name](stack, Path(directory), site, flags, cores)
+
+        # Real clients of this version and of earlier releases run alongside the simulated ones.
         sources = {"current": CURRENT_SOURCE} | {
             commit: release_source(commit) for commit in RELEASES
         }
@@ -156,17 +160,23 @@ def run_episode(
             version: _start_real_clients(stack, source, site, ports)
             for version, source in sources.items()
         }
-        addresses = [_choose_address(number, has_offices) for number in range(size)]
+        addresses = [_choose_address(number, has_offices) for number in range(client_count)]
         clients = [
             SimulatedClient(number, address, ports[:2], site.signature_headers)
             for number, address in enumerate(addresses)
         ]
+
         ttl_s = asyncio.run(_simulate_outage(clients, real_processes.values(), kill_master))
-        lost = {
+        lost_by_version = {
             version: int(process.stdout.readline()) for version, process in real_processes.items()
         }
+
     min_remaining_s = min(client.min_remaining_s for client in clients)
-    label = f"{name}, {key_type.name}, {KEY_EXCHANGE}, {size:,} clients on {cores:.2f} cores: TTL"
+    label = (
+        f"{name}, {key_type.name}, {KEY_EXCHANGE},"
+        f" {client_count:,} clients on {cores:.2f} cores: TTL"
+    )
+    # The target of no lost leases applies only to the default server settings.
     target = "" if flags else "0"
     return [
         ValueRow(label=label, value=ttl_s, unit="s"),
@@ -181,7 +191,7 @@ def run_episode(
                 value=number,
                 target=target,
             )
-            for version, number in lost.items()
+            for version, number in lost_by_version.items()
         ),
     ]
 
@@ -205,9 +215,12 @@ async def _simulate_outage(clients, real_processes, kill_master):
             group.create_task(client.run(number * pause_s, checkout_slots))
             for number, client in enumerate(clients)
         ]
+
+        # Wait until all clients, simulated and real, hold a seat.
         await _wait_until(lambda: all(client.ttl_s for client in clients), 3 * ARRIVAL_S)
         for process in real_processes:
             assert await asyncio.to_thread(process.stdout.readline) == "ready\n"
+        # The server adapts the TTL to its load. Give all leases time to reach the same value.
         with suppress(TimeoutError):
             await _wait_until(
                 lambda: len({client.ttl_s for client in clients}) == 1, SETTLE_TIMEOUT_S
@@ -215,10 +228,13 @@ async def _simulate_outage(clients, real_processes, kill_master):
         ttl_s = min(client.ttl_s for client in clients)
 
         def notify_real_clients():
+            """Send each process an empty line, which signals that the master has been killed."""
             for process in real_processes:
                 print(file=process.stdin, flush=True)
 
         await asyncio.to_thread(kill_master, notify_real_clients)
+
+        # Count only the renewals that happen after the outage.
         for client in clients:
             client.has_renewed = False
             client.min_remaining_s = inf
@@ -254,18 +270,23 @@ class SimulatedClient:
     async def run(self, delay_s, checkout_slots):
         """Check out a seat, and renew it until it is lost. Track the minimum time to expiry."""
         await asyncio.sleep(delay_s)
+        # Replace the template's user name, "ann", with a unique one.
         body = load.CHECKOUT_BODY.replace(b"ann", b"user%d" % self._number)
         checkout = load.add_headers(load.checkout_request(self._lease_id, body), self._headers)
         renewal = load.renewal_request([self._lease_id], self._headers)
+
         try:
             async with checkout_slots:
                 sent_at, grant = await self._send_to_master(checkout)
+
+            # A result without a TTL means that the lease was not renewed.
             while "ttl_s" in grant:
                 self.ttl_s = grant["ttl_s"]
                 self.has_renewed = True
                 expires_at = valid_until(sent_at, self.ttl_s, 0.0)
                 due_at = renewal_due_at(sent_at, self.ttl_s, random.random())
                 await asyncio.sleep(due_at - time.monotonic())
+                # Keep trying to renew until the lease expires.
                 try:
                     async with asyncio.timeout(expires_at - time.monotonic()):
                         sent_at, response = await self._send_to_master(renewal)
@@ -333,8 +354,9 @@ def _start_single_server(stack, directory, site, flags, share):
     server = stack.enter_context(ServerProcess(directory))
     site.write_license([server], server.vendor)
 
-    def start():
-        # A quiet start waits for a health check, and would serve clients unthrottled until then.
+    def start_throttled():
+        # Keep the log. Without it, start() waits for a health check instead of a log line, and the
+        # server would serve clients unthrottled until then.
         site.start(server, *flags, discard_log=False)
         _throttle(stack, server.process.pid, share)
 
@@ -342,14 +364,16 @@ def _start_single_server(stack, directory, site, flags, share):
         server.kill()
         on_killed()
         time.sleep(DOWNTIME_S)
-        start()
+        start_throttled()
 
-    start()
+    start_throttled()
     return [server.port], restart
 
 
 def _start_triad(stack, directory, site, flags, share):
-    """Start a CPU-throttled triad. Return its ports, master first, and a function to kill that."""
+    """Start a CPU-throttled triad. Return its ports (master first) and ``kill_master``."""
+    # Extend the launch prefix to give each process its own session. Linux divides CPU time by
+    # session, so servers must not share one with the load generator.
     stack.enter_context(
         patch.object(members, "DIE_WITH_PARENT", NEW_SESSION_PREFIX + members.DIE_WITH_PARENT)
     )
@@ -358,6 +382,7 @@ def _start_triad(stack, directory, site, flags, share):
     site.write_license(triad.nodes, triad.vendor)
     for node in triad.nodes:
         node.environment = site.environment
+
     master = triad.start()
     for node in triad.nodes:
         _throttle(stack, node.pid, share)

@@ -28,7 +28,10 @@ def main(servername, ca_file, publisher_key, client_count, pause_s):
         leases.append(clients[-1].checkout("X"))
         time.sleep(float(pause_s))
     print("ready", flush=True)
+
     sys.stdin.readline()  # Wait until the master has been killed.
+
+    # Wait until each lease has been either renewed or lost.
     renewals_before = [client.counters.renewals for client in clients]
     deadline = time.monotonic() + RECOVERY_TIMEOUT_S
     for client, lease, renewals in zip(clients, leases, renewals_before, strict=True):
@@ -36,6 +39,7 @@ def main(servername, ca_file, publisher_key, client_count, pause_s):
             assert time.monotonic() < deadline
             time.sleep(0.5)
     print(len(lost_ids), flush=True)
+    # Keep the seats until the benchmark stops this process.
     sys.stdin.readline()
 
 

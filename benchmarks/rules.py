@@ -82,7 +82,11 @@ def _measure_shared_seats(checkout_options, factor):
 
 
 def _measure_operations(rule_template, seats_per_user, factor):
-    """Return the CPU time of a reread, a restart and checkouts, scaled by ``factor``."""
+    """Return the CPU time of a reread, a restart ("takeover") and checkouts, by operation name.
+
+    ``factor`` multiplies the numbers of users and seat holders. The options file repeats
+    ``rule_template`` for each user, with the user's number in place of "#".
+    """
     users = [f"{number:06}" for number in range(LINES * factor)]
     with (
         tempfile.TemporaryDirectory() as directory,
@@ -100,6 +104,8 @@ def _measure_operations(rule_template, seats_per_user, factor):
 
         for _ in range(HOLDERS * factor):
             check_out()
+
+        # The reread and the restart are each measured up to the next successful checkout.
         costs = {"reread": _measure_cpu_s(lambda: site.run(site.admin.reread()), check_out)}
         site.stop()
         costs["takeover"] = _measure_cpu_s(site.start, check_out)

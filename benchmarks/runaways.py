@@ -73,10 +73,15 @@ def _measure_floods(deployment, name, seconds):
     events = []
     errors = []
     with deployment.client(on_event=events.append) as client:
+        # Hold leases throughout. This also fills the single-seat pool ONE.
         leases = [client.checkout("ONE"), *(client.checkout("X") for _ in range(HELD_SEATS))]
-        term = deployment.master.status()["term"]
+        # The election term changes if a flood causes a failover.
+        initial_term = deployment.master.status()["term"]
+
         for number, kind in enumerate(FLOODS):
             quiet_s = _measure_checkout_s(client, seconds / 4, errors)
+
+            # A subprocess floods the server, then prints its response counts by HTTP status.
             command = [sys.executable, "-m", "benchmarks.runaways", kind, deployment.master.port]
             command += [seconds, deployment.site.signature_headers.decode(), number]
             with subprocess.Popen(
@@ -85,6 +90,7 @@ def _measure_floods(deployment, name, seconds):
                 flooder.stdout.readline()  # Wait until it has connected.
                 flooded_s = _measure_checkout_s(client, seconds, errors)
                 statuses = Counter(json.load(flooder.stdout))
+
             label = f"{name}, checkout in a flood of {kind} : idle"
             rows += [
                 TimingRow(
@@ -97,9 +103,10 @@ def _measure_floods(deployment, name, seconds):
                 ValueRow(label="  responses to the flood", value=statuses.total()),
                 ValueRow(label="  rejected as `overloaded`", value=statuses["503"]),
             ]
+
         lost = {event.lease_id for event in events if isinstance(event, Lost)}
         lost |= {lease.id for lease in leases if not lease.valid}
-        term_changes = deployment.master.status()["term"] - term
+        term_changes = deployment.master.status()["term"] - initial_term
     return [
         *rows,
         ValueRow(label=f"{name}, failed checkouts", value=len(errors), target="0"),
@@ -124,7 +131,10 @@ def _measure_checkout_s(client, seconds, errors):
 
 
 async def _flood_server(kind, port, seconds, headers, run):
-    """Flood the benchmark's server, print the response counts by status, and exit the process."""
+    """Flood the benchmark's server, print the response counts by status, and exit the process.
+
+    ``kind`` selects the requests. ``run`` numbers this flood, to give it distinct lease IDs.
+    """
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     statuses = Counter()
     # Skip certificate verification, to leave more CPU time for generating load.
@@ -134,6 +144,7 @@ async def _flood_server(kind, port, seconds, headers, run):
     connected = asyncio.Semaphore(0)
 
     async def send_on_new_connection(requests):
+        """Open a TLS connection, send the requests in turn, and count responses by HTTP status."""
         reader, writer = await asyncio.open_connection(
             "127.0.0.1", port, ssl=tls, local_addr=(FLOOD_ADDRESS, 0), limit=2**20
         )
@@ -143,7 +154,8 @@ async def _flood_server(kind, port, seconds, headers, run):
                 writer.write(load.add_headers(request, headers))
                 head = await reader.readuntil(b"\r\n\r\n")
                 await reader.readexactly(int(head.split(b"content-length: ")[1].split(b"\r")[0]))
-                statuses[head[9:12].decode()] += 1
+                statuses[head[9:12].decode()] += 1  # The three digits after "HTTP/1.1 ".
+                # A handshake flood reconnects after every request.
                 if kind == "handshakes":
                     return
         finally:
@@ -159,6 +171,8 @@ async def _flood_server(kind, port, seconds, headers, run):
         asyncio.create_task(reconnect_forever(FLOODS[kind](first_client + n)))
         for n in range(CONNECTIONS)
     ]
+
+    # Wait up to 10 s for the connections, then signal the parent process to start measuring.
     with suppress(TimeoutError):
         async with asyncio.timeout(10):
             for _ in tasks:

@@ -57,6 +57,7 @@ class SiteCredentials:
 
     def __init__(self, directory, *, has_tls=False, key_type=trustme.KeyType.ECDSA):
         """Generate the keys and certificate, and collect the server flags that refer to them."""
+        # The publisher's key signs the license, and the server's key signs responses.
         self.publisher = new_key()
         self._server_key = new_key()
         key_file = directory / "server.pem"
@@ -68,18 +69,25 @@ class SiteCredentials:
         )
         key_file.write_bytes(self._server_key.private.private_bytes(*unencrypted_pem))
         key_file.chmod(0o600)
+
         self.flags = ["--server-key", key_file]
         self.client_tls = None
         self.signature_headers = b""
         self.environment = {}
+
         if has_tls:
+            # Create a private CA that the clients trust.
             authority = trustme.CA(key_type=key_type)
             self.client_tls = ssl.create_default_context()
             authority.configure_trust(self.client_tls)
+
+            # Pin the key exchange group here and in subprocesses, since it affects handshake cost.
             self.client_tls.set_ecdh_curve(KEY_EXCHANGE)
             openssl_conf = directory / "openssl.cnf"
             openssl_conf.write_text(OPENSSL_CONF)
             self.environment["OPENSSL_CONF"] = str(openssl_conf)
+
+            # Write the CA certificate for client processes, and the certificate for the servers.
             self.ca_file = directory / "ca.pem"
             authority.cert_pem.write_to_path(self.ca_file)
             certificate = authority.issue_cert(HOST, key_type=key_type)
@@ -137,9 +145,13 @@ class Deployment:
 
     def checkout_seats(self, seats):
         """Check out seats of feature X, each for a different user, and return the lease IDs."""
+        # A high client number keeps these IDs distinct from those of the load generator's clients.
         lease_ids = [load.make_lease_id(2**31, number) for number in range(seats)]
+        # "ann" is the user name in the request template.
         bodies = (load.CHECKOUT_BODY.replace(b"ann", b"user%d" % number) for number in range(seats))
         requests = map(load.checkout_request, lease_ids, bodies)
+
+        # Up to 16 connections draw from the same iterator. The responses are not needed.
         for _ in load.send_concurrently(
             self.master.port, [requests] * min(seats, 16), self.site.client_tls
         ):
@@ -166,6 +178,8 @@ def run_triad(*flags, **site_options):
     """Run a triad with a signed license on a three-member etcd cluster."""
     with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
         site = SiteCredentials(Path(directory), **site_options)
+        # Extend the launch prefix to give each process its own session. Linux divides CPU time by
+        # session, so servers must not share one with the load generator.
         stack.enter_context(
             patch.object(members, "DIE_WITH_PARENT", NEW_SESSION_PREFIX + members.DIE_WITH_PARENT)
         )

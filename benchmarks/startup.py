@@ -114,15 +114,18 @@ def measure_startup(rounds: int, names: Sequence[str] = ()) -> Iterator[TimingRo
             if case.has_window and not has_screen:
                 print(f"Skipped {name}: it needs Tk, and a display or Xvfb.", file=sys.stderr)
                 continue
+
             program = installer.write_program(name, case)
-            script_case = StartupCase("", HTTPX_SCRIPT, has_window=case.has_window)
-            script = installer.write_program("script", script_case)
+            httpx_case = StartupCase("", HTTPX_SCRIPT, has_window=case.has_window)
+            httpx_script = installer.write_program("script", httpx_case)
             yield _compare(
-                rounds, program, script, label=f"{case.label} : httpx", target=case.target
+                rounds, program, httpx_script, label=f"{case.label} : httpx", target=case.target
             )
+
             if baseline_python:
-                source = Path(baseline_python).parents[2]
-                baseline = installer.write_program(f"{name}-baseline", case, source)
+                # The interpreter is <baseline root>/.venv/bin/python.
+                baseline_root = Path(baseline_python).parents[2]
+                baseline = installer.write_program(f"{name}-baseline", case, baseline_root)
                 label = f"{case.label} : baseline"
                 yield _compare(rounds, program, baseline, label=label, target="1.03")
 

@@ -22,13 +22,16 @@ def process_cpu_s(pid):
 
 def throttle(pid, share):
     """Suspend the process whenever it has used more than ``share`` of a core, until it exits."""
+    # A token bucket of CPU seconds: the process may run only while its credit is positive.
     credit_s = 0.0
-    with suppress(OSError):
+    with suppress(OSError):  # Raised once the process has exited.
         while True:
             started_at = time.monotonic()
             cpu_before_s = process_cpu_s(pid)
             os.kill(pid, signal.SIGCONT if credit_s > 0 else signal.SIGSTOP)
             time.sleep(max(credit_s, MIN_SLEEP_S) if credit_s > 0 else PERIOD_S / 2)
+
+            # Earn credit for elapsed time, and spend it on CPU time. The cap limits bursts.
             used_s = process_cpu_s(pid) - cpu_before_s
             credit_s = min(
                 credit_s + share * (time.monotonic() - started_at) - used_s, share * PERIOD_S

@@ -40,8 +40,9 @@ _client_numbers = count()
 
 def all_servers_ready(triad):
     """Return whether all three servers have loaded the seat table, as published in etcd."""
-    time.sleep(0.2)
+    time.sleep(0.2)  # Limit the polling rate.
     prefix = f"/palserver/{triad.vendor}/{SERVERS_PREFIX}"
+    # Read all keys under the prefix. It ends in "/", and "0" is the next character in ASCII.
     response = triad.etcd.call(
         "kv/range", key=to_base64(prefix), range_end=to_base64(f"{prefix[:-1]}0")
     )
@@ -59,12 +60,14 @@ def measure_failover_s(triad, *, with_leader=False):
 
     ``with_leader`` also kills the etcd leader. The client uses its default timeout.
     """
+    # Let the triad recover from the previous round, then settle for one leader lease period.
     triad.wait_until_serving(TRIAD_TIMEOUT_S)
     if isinstance(triad, PalserverTriad):
         wait_until(
             partial(all_servers_ready, triad), "the restarted server has the table", TRIAD_TIMEOUT_S
         )
     time.sleep(DEFAULT_LEASE_S)
+
     master = triad.wait_until_serving(TRIAD_TIMEOUT_S)
     victims = [master, triad.etcd.members[triad.etcd.leader_index()]] if with_leader else [master]
     with Client(triad.servername) as client:
@@ -76,6 +79,7 @@ def measure_failover_s(triad, *, with_leader=False):
             victim.kill()
         with client.checkout("X"):
             elapsed_s = time.perf_counter() - started_at
+
     for victim in victims:
         victim.restart()
     triad.wait_until_serving(TRIAD_TIMEOUT_S)
@@ -97,11 +101,14 @@ def start_triad_with_seats(seats, directory, etcd, stack):
     """Start a triad, and check out ``seats`` seats on it."""
     triad = stack.enter_context(PalserverTriad(directory, etcd, "--ttl", TTL_S))
     triad.write_license(X=f"permanent {POOL_SIZE}")
+
+    # Divide the checkouts among at most 200 connections.
     clients = min(seats, 200)
     requests = [
         islice(load.checkout_requests(next(_client_numbers)), seats // clients)
         for _ in range(clients)
     ]
+    # Exhaust the generator to send all requests, and discard the responses.
     deque(load.send_concurrently(triad.start().port, requests), maxlen=0)
     return triad
 
@@ -114,6 +121,7 @@ def measure_parts(options, directory, stack):
     real = start_triad_with_seats(10, directory / "few", etcd, stack)
     fake = FakeTriad(
         features={"X": POOL_SIZE},
+        # The fake fails over after 3.95 heartbeats. Match that to the real leader lease.
         heartbeat_s=DEFAULT_LEASE_S / 3.95,
         ttl_s=TTL_S,
         fsync=True,
@@ -121,6 +129,8 @@ def measure_parts(options, directory, stack):
         state_dir=directory / "fake",
     )
     stack.enter_context(fake)
+
+    # A label reads "measured : reference". Its target is the maximum acceptable ratio.
     real_failover = partial(measure_failover_s, real)
     fake_failover = partial(measure_failover_s, fake)
     if "throughput" in parts:

@@ -32,6 +32,7 @@ CHECKOUTS = {
 def measure_waits(_rounds: int) -> Iterator[ValueRow]:
     """Time queueing for a seat and exiting. One round is enough, since timers dominate both."""
     with run_single_server() as deployment:
+        # A target is the maximum acceptable time in seconds, for display. Four workers have none.
         for workers, target in ((2, "8"), (4, "")):
             label = f"{workers} workers share a seat for {TASKS} tasks of {TASK_S} s"
             yield ValueRow(
@@ -40,6 +41,8 @@ def measure_waits(_rounds: int) -> Iterator[ValueRow]:
                 unit="s",
                 target=target,
             )
+
+        # Time the exit of an application whose check-ins get no response.
         for name, checkout in CHECKOUTS.items():
             for leases in (1, 3):
                 elapsed_s = _measure_exit_s(

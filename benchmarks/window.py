@@ -109,17 +109,24 @@ def _run_phases(triad: FakeTriad, process: subprocess.Popen[str]) -> dict[str, f
     """Drive the window through all phases, and return each phase's longest UI freeze in seconds."""
     assert process.stdin is not None
     assert process.stdout is not None
+
+    # The process begins in the idle phase. Each line on its stdin names the next phase.
     time.sleep(PHASE_S)
     print("start", file=process.stdin, flush=True)
-    process.stdout.readline()
+    process.stdout.readline()  # Wait until the editor window has started.
     time.sleep(PHASE_S)
+
     print("failover", file=process.stdin, flush=True)
     triad.primary.kill()
     time.sleep(PHASE_S)
+
+    # Freeze the two remaining servers, so that the lease is lost.
     print("loss", file=process.stdin, flush=True)
     for node in triad.nodes[1:]:
         node.pause()
     time.sleep(PHASE_S)
+
+    # On exit, the process prints its results as a JSON object.
     print("close", file=process.stdin, flush=True)
     for line in process.stdout:
         if line.startswith("{"):

@@ -56,6 +56,7 @@ def man_page() -> str:
 
 
 def _format_synopsis(command: CommandSpec) -> str:
+    """Return a command's usage line for roff. "PART" is the placeholder for a subcommand."""
     positional = [argument.value for argument in command.arguments if not argument.flags]
     return _escape(
         " ".join(

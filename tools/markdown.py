@@ -38,8 +38,11 @@ def _parse_code_blocks(document: Document) -> Iterator[Region]:
     """A sybil parser that yields each fenced code block, with the output shown below it."""
     page = Path(document.path).relative_to(ROOT).as_posix()
     regions = list(FencedCodeBlockLexer(r"\w*")(document))
-    outputs = {
-        r.start: r.lexemes["source"].text for r in regions if r.lexemes["language"] == "text"
+    # A "text" block that follows a code block after one blank line is its expected output.
+    outputs_by_offset = {
+        block.start: block.lexemes["source"].text
+        for block in regions
+        if block.lexemes["language"] == "text"
     }
     for region in regions:
         line = document.text.count("\n", 0, region.start) + 1
@@ -47,8 +50,9 @@ def _parse_code_blocks(document: Document) -> Iterator[Region]:
             location=f"{page}:{line}",
             kind=region.lexemes["language"],
             text=region.lexemes["source"].text,
-            expected_output=outputs.get(region.end + len("\n\n")),
+            expected_output=outputs_by_offset.get(region.end + len("\n\n")),
         )
+        # The caller stores the function that executes a block in the namespace, as "run".
         region.evaluator = lambda example: example.namespace["run"](example.parsed)
         yield region
 

@@ -119,10 +119,14 @@ def check_installation(package: Path, python: str, version: str, directory: Path
     bin_dir = directory / "env" / SCRIPTS
     run(bin_dir / "python", "-m", "pip", "install", "--quiet", package, directory=directory)
     run(bin_dir / "python", "-m", "pip", "check", directory=directory)
+
+    # Smoke-test the package while only its own dependencies are installed.
     if run(bin_dir / "python", "-c", CHECK_INSTALLATION, directory=directory).strip() != version:
         sys.exit(f"palclient.__version__ does not match the metadata version, {version}.")
     if package.suffix == ".whl":
         run(bin_dir / "palclient", "demo", directory=directory)
+
+    # Run each Python block of the tutorial, and compare any output that the page documents.
     run(bin_dir / "python", "-m", "pip", "install", "--quiet", "pytest", directory=directory)
     for number, block in enumerate(blocks(ROOT / "docs" / "tutorial.md")):
         if block.kind != "python":

@@ -76,21 +76,26 @@ def run_episode(system, fault, counts):
     machine = system.machines[system.wait_for_leader()]
     stop_event = threading.Event()
     with ExitStack() as stack, ThreadPoolExecutor() as pool:
+        # Holders fill the small pool FEW. One extra client times the outage, and another tries to
+        # get a seat beyond the pool's limit.
         clients = [
             stack.enter_context(closing(system.new_client())) for _ in range(POOLS["FEW"] + 2)
         ]
         outage_probe, excess_probe, *holders = clients
         assert all(holder.checkout("FEW") for holder in holders)
+
         try:
             outage = pool.submit(measure_outage_s, outage_probe, stop_event, counts)
             excess_seat = pool.submit(detect_excess_seat, excess_probe, holders, stop_event)
             time.sleep(random.uniform(1, 2))  # Fail at a random point between two heartbeats.
+            # Call the method that causes the fault (kill, pause), then the one that repairs it.
             for method_name, wait_s in zip(FAULTS[fault], (FAULT_S, RECOVERY_S), strict=True):
                 for process in machine:
                     getattr(process, method_name)()
                 time.sleep(wait_s)
         finally:
             stop_event.set()
+
         counts["excess"] += excess_seat.result()
         for holder in holders:
             counts["lost"] += not holder.is_valid

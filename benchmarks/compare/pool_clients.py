@@ -141,10 +141,12 @@ class EtcdPoolClient(SeatPoolClient):
 
     def _checkout(self, pool):
         """Claim the first free seat key in the pool. Return False if there is none."""
+        # Seat keys are attached to an etcd lease, so they are deleted when it expires.
         self._lease = self._lease or self._post("lease/grant", TTL=int(TTL_S))["ID"]
         ownership = {"value": to_base64(self.holder), "lease": self._lease}
         for seat in range(POOLS[pool]):
             key = self._key = {"key": to_base64(f"{pool}/{seat}")}
+            # Atomically create the key if it does not exist (revision 0), or else read its holder.
             response = self._post(
                 "kv/txn",
                 compare=[key | {"target": "CREATE", "create_revision": 0}],

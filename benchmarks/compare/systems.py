@@ -111,11 +111,13 @@ class RedisSystem:
     )
 
     def __init__(self, directory, stack):
+        """Start three simulated machines, each with a Redis server and a sentinel."""
         self._ports = [free_port() for _ in range(3)]
         self._sentinel_ports = [free_port() for _ in range(3)]
         master_address = f"{HOST} {self._ports[0]}"
 
-        def start(port, settings, *flags):
+        def start_redis(port, settings, *flags):
+            """Write a config file, and return a Redis process that runs until ``stack`` closes."""
             process = RestartableProcess(
                 ["redis-server", "redis.conf", *flags], directory / str(port)
             )
@@ -124,13 +126,14 @@ class RedisSystem:
             process.restart()
             return process
 
+        # The first server is the master, and the others replicate it. The sentinel quorum is 2.
         self.machines = [
             [
-                start(
+                start_redis(
                     port,
                     self.SERVER_CONFIG + f"replicaof {master_address}\n" * (port != self._ports[0]),
                 ),
-                start(
+                start_redis(
                     sentinel,
                     f"sentinel monitor pool {master_address} 2\n{self.SENTINEL_CONFIG}",
                     "--sentinel",

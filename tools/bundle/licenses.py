@@ -34,7 +34,10 @@ def find_packages(sources: Iterable[Path]) -> list[BundledPackage]:
     """Return the packages that these files come from. Exits if one has no known license."""
     owners = {_normalize(file): package for file, package in (*_list_conda(), *_list_wheels())}
     python = _describe_python()
+    # The interpreter and PyInstaller's bootloader are part of every bundle.
     packages = {python, _describe_wheel(metadata.distribution("pyinstaller"))}
+
+    # Look for each file's owner in conda and the wheels, then in Python itself, then in Debian.
     for source in sources:
         package = owners.get(_normalize(source))
         if package is None and _normalize(source).is_relative_to(_normalize(PYTHON_PREFIX)):
@@ -42,7 +45,10 @@ def find_packages(sources: Iterable[Path]) -> list[BundledPackage]:
         package = package or _find_debian_package(source)
         if package is None or not (package.texts or package.license_name):
             sys.exit(f"The license of {source} is not known. On Linux, build on Debian or Ubuntu.")
+        # conda also lists Python as a package. Avoid a duplicate entry.
         packages.add(python if package.name == python.name else package)
+
+    # uvloop links libuv statically, so libuv has no file of its own.
     if any(package.name == "uvloop" for package in packages):
         packages.add(_describe_libuv())
     return sorted(packages)
@@ -136,13 +142,15 @@ def _find_debian_package(source: Path) -> BundledPackage | None:
     )[0]
     if not owner:
         return None
+
+    # A Debian copyright file refers to shared license texts by path. Include those too.
     notice = Path("/usr/share/doc", owner, "copyright")
     common_names = re.findall(r"common-licenses/([\w.-]*\w)", notice.read_text("utf-8"))
-    texts = filter(
+    license_files = filter(
         Path.exists, [notice, *(COMMON_LICENSES / path for path in sorted(set(common_names)))]
     )
     version = _run_dpkg_query("--show", "--showformat=${Version}\n", owner).partition("\n")[0]
-    return BundledPackage(owner, version, "", tuple(texts))
+    return BundledPackage(owner, version, "", tuple(license_files))
 
 
 def _run_dpkg_query(*arguments: str) -> str:
