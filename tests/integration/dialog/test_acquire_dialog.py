@@ -86,6 +86,10 @@ def test_publisher_keys_passed_as_iterator_are_enforced(open_dialog, server):
 
 
 def test_entered_server_uses_site_access_key_and_is_saved(open_dialog, server, tmp_path):
+    """The site's INI file has a valid access key but a malformed server list.
+
+    The user corrects only the server, and must not have to enter the key.
+    """
     keys_file = tmp_path / "keys"
     keys_file.write_text(ACCESS_KEY)
     # Another user, on host pc7, takes the only seat.
@@ -95,6 +99,7 @@ def test_entered_server_uses_site_access_key_and_is_saved(open_dialog, server, t
     )
     write_site_servername(tmp_path, "27000@a;27000@b;27000@c", f"LICENSE_ACCESS_KEY={ACCESS_KEY}")
 
+    # The form suggests commas for the semicolons, and keeps invalid input for editing.
     dialog = open_dialog()
     assert wait_for_page(dialog, PageKind.SERVER, "semicolons").server == "27000@a,27000@b,27000@c"
 
@@ -102,12 +107,14 @@ def test_entered_server_uses_site_access_key_and_is_saved(open_dialog, server, t
     page = wait_for_page(dialog, PageKind.SERVER, "not a valid license server name")
     assert page.server == "not a name"
 
+    # Queueing shows that the key was accepted. The server is saved even before a seat is free.
     dialog.press(ButtonAction.CONNECT, server.servername)
     wait_for_page(dialog, PageKind.QUEUED, "pc7")
     assert str(find_servername().servername) == server.servername
 
     server.checkin(other_checkout_id)
     wait_for_lease(dialog).checkin()
+    # A checkout without the dialog now works too.
     checkout("F").checkin()
 
 
@@ -289,6 +296,7 @@ def test_excluded_user_is_referred_to_administrator(open_dialog, server):
 
 
 def test_expired_trial_is_replaced_only_by_valid_license_file(open_dialog, local_license, tmp_path):
+    # Prepare one valid license file and three invalid ones.
     valid_file = local_license.write("F").rename(tmp_path / "bought.lic")
     other_computer_file = local_license.write("F", other_machine=True).rename(
         tmp_path / "other.lic"
@@ -297,6 +305,8 @@ def test_expired_trial_is_replaced_only_by_valid_license_file(open_dialog, local
     tampered_file.write_text(valid_file.read_text().replace(" 1.0 ", " 9.0 "))
     picture = tmp_path / "picture.png"
     picture.write_bytes(b"\x89PNG\0\0\0")
+
+    # Start a 14-day trial, and let it expire.
     trial_content = local_license.write_trial("F", days=14).read_bytes()
     wait_for_lease(open_dialog(**local_license.arguments)).checkin()
     local_license.move_clock(days=15)
@@ -304,8 +314,10 @@ def test_expired_trial_is_replaced_only_by_valid_license_file(open_dialog, local
     dialog = open_dialog(**local_license.arguments)
     page = wait_for_page(dialog, PageKind.NO_LICENSE, "Computer ID")
     assert page.heading == "Your trial has ended"
+    # The copied computer ID is the one that the valid license was issued for.
     assert dialog.press(ButtonAction.COPY_ID) in valid_file.read_text()
 
+    # Each invalid choice is explained, and leaves the installed file unchanged.
     for invalid_file, expected_text in (
         (other_computer_file, "for another computer"),
         (picture, "cannot be read"),
@@ -357,6 +369,7 @@ def test_expired_trial_does_not_suggest_purchase_while_server_is_down(
 
     dialog = open_dialog(servers=server.servername, timeout=0.2, **local_license.arguments)
     page = wait_for_page(dialog, PageKind.NO_RESPONSE)
+    # The purchase advice would be "Ask your supplier for a license."
     assert "supplier" not in page.note
     assert ButtonAction.ENTER_LICENSE in page.buttons
 
@@ -364,6 +377,10 @@ def test_expired_trial_does_not_suggest_purchase_while_server_is_down(
 def test_signed_server_refuses_unlicensed_feature_and_queues_for_full_pool(
     open_dialog, server, local_license
 ):
+    """The application also accepts a license file, but none is installed.
+
+    The dialog must show the server's response, and not complain about the missing file.
+    """
     # Another user, on host pc7, takes the only seat.
     other_checkout_id = new_checkout_id()
     start_signed_server(server, local_license, Feature("F", seats=1)).checkout(other_checkout_id)

@@ -87,6 +87,7 @@ def test_expired_trial_page_defaults_to_buy_and_links_to_other_options(
         ButtonAction.HELP,
     )
 
+    # Help offers ways to contact support.
     help_buttons = {
         ButtonAction.COPY_ID,
         ButtonAction.CONTACT,
@@ -95,6 +96,7 @@ def test_expired_trial_page_defaults_to_buy_and_links_to_other_options(
     }
     assert set(open_help(dialog, computer_id()).buttons) == help_buttons
 
+    # "Enter license" accepts a key, a file or pasted text.
     dialog.press(ButtonAction.BACK)
     dialog.press(ButtonAction.ENTER_LICENSE)
     page = wait_for_page(dialog, PageKind.LICENSE_ENTRY)
@@ -104,6 +106,7 @@ def test_expired_trial_page_defaults_to_buy_and_links_to_other_options(
         ButtonAction.PASTE,
     }
 
+    # Buy shows the shop's address for this computer, and prompts for the purchased key.
     dialog.press(ButtonAction.BACK)
     dialog.press(wait_for_page(dialog, PageKind.NO_LICENSE).default)
     page = wait_for_page(dialog, PageKind.PURCHASE, f"buy?pc={computer_id()}")
@@ -233,6 +236,7 @@ def test_connecting_page_does_not_mention_server_if_none_is_configured(
         lambda *args: may_continue.wait(WAIT_TIMEOUT_S) and real_check_out(*args),
     )
     dialog = open_dialog("F", SKETCH, **trial_arguments)
+    # Help shows the computer ID once the dialog has loaded this machine's details. Wait for that.
     open_help(dialog, computer_id())
     dialog.press(ButtonAction.BACK)
     page = wait_for_page(dialog, PageKind.CONNECTING)
@@ -248,6 +252,10 @@ def test_connecting_page_does_not_mention_server_if_none_is_configured(
 def test_site_server_is_offered_when_saved_server_is_down(
     open_dialog, server, local_license, tmp_path, has_trial
 ):
+    """The user's saved server overrides the site's, so the dialog offers a way to switch back.
+
+    The offer appears both while running on a trial and when the checkout has failed.
+    """
     save_servername("1@127.0.0.1")
     start_signed_server(server, local_license, Feature("F", seats=1))
     write_site_servername(tmp_path, server.servername)
@@ -263,6 +271,7 @@ def test_site_server_is_offered_when_saved_server_is_down(
     assert page_text(page).count(server.servername) == 1
     assert ButtonAction.RETRY in page.offers
 
+    # Accepting the offer gets a seat, and makes the site's INI file apply again.
     dialog.press(page.default)
     if has_trial:
         wait_for_page(dialog, PageKind.LEASE, "from your server")
@@ -330,8 +339,9 @@ class StubSubscriptionShop:
     """A shop that issues licenses valid for ``days`` from today, or raises ``error``."""
 
     def __init__(self, local_license):
-        self.days = 30
-        self.error = None
+        """Set up a stub shop, and a Product that sends it all license key requests."""
+        self.days = 30  # How long issued licenses are valid.
+        self.error = None  # If set, every request raises this exception.
         self.deactivated_keys = []
         self._local_license = local_license
         self.product = Product(
@@ -372,6 +382,7 @@ def shop(open_dialog, local_license):
 def test_offline_subscriber_is_offered_retry_and_email_but_no_purchase(
     open_dialog, shop, local_license, days, page_kind
 ):
+    """A subscriber who cannot reach the shop may already have paid, and must not pay twice."""
     shop.error = OSError("no route")
     # The 30-day license is about to expire (LEASE page) or has expired.
     local_license.move_clock(days=days)
@@ -385,6 +396,7 @@ def test_offline_subscriber_is_offered_retry_and_email_but_no_purchase(
     assert page.default == ButtonAction.RETRY
     assert find_purchase_button(page) is None
 
+    # Once the shop is reachable again, Retry renews the license.
     shop.error = None
     shop.days = 60
     dialog.press(ButtonAction.RETRY)

@@ -49,6 +49,10 @@ def test_empty_application_servername_does_not_hide_site_server(open_dialog, ser
 def test_dialog_saves_server_and_keeps_installer_settings(
     open_dialog, server, installed_ini, tmp_path
 ):
+    """An installer has set the CA file and access key, but left SERVERNAME for the user to enter.
+
+    The server requires both settings, so a checkout fails if saving its name loses either.
+    """
     authority = trustme.CA()
     authority.cert_pem.write_to_path(installed_ini.with_name("ca.pem"))
     certificate = authority.issue_cert("127.0.0.1")
@@ -62,6 +66,7 @@ def test_dialog_saves_server_and_keeps_installer_settings(
     dialog = open_dialog()
     page = wait_for_page(dialog, PageKind.SERVER)
     assert not page.problem
+    # There is no warning that the server "is set elsewhere" and cannot be saved.
     assert "elsewhere" not in str(page)
     dialog.press(ButtonAction.CONNECT, server.servername)
     wait_for_lease(dialog).checkin()

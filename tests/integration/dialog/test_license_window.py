@@ -110,7 +110,7 @@ def test_trial_window_shows_days_left_and_opens_shop_and_support_links(
         webbrowser, "open", lambda link: opened_links.append(link) or len(opened_links) == 1
     )
     lease = checkout("F", **trial_arguments)
-    local_license.move_clock(days=18.5)
+    local_license.move_clock(days=18.5)  # 11.5 of the trial's 30 days remain.
 
     dialog = open_dialog(lease, SKETCH)
     page = wait_for_page(dialog, PageKind.LEASE, "Action.BUY")
@@ -119,15 +119,18 @@ def test_trial_window_shows_days_left_and_opens_shop_and_support_links(
     assert page.default == ButtonAction.BUY
     assert page.offers == (ButtonAction.ENTER_LICENSE, ButtonAction.USE_SERVER)
 
+    # Buy opens the shop, and shows its address for copying.
     dialog.press(ButtonAction.BUY)
     wait_until(lambda: opened_links, "the shop")
     assert page_facts(wait_for_page(dialog, PageKind.PURCHASE))["Address:"] == opened_links[0]
     assert dialog.press(ButtonAction.COPY_ADDRESS) == opened_links[0]
 
+    # The support link fails to open, so the user can copy it instead.
     open_help(dialog)
     dialog.press(ButtonAction.CONTACT)
     wait_for_page(dialog, PageKind.HELP, "could not be opened: mailto:help@shop.test")
     assert dialog.press(ButtonAction.COPY_ADDRESS) == "mailto:help@shop.test"
+    # Only the computer ID is substituted in the shop's URL. Other braces stay as they are.
     assert opened_links[0] == f"https://shop.test/buy?pc={computer_id()}&x={{y}}"
 
     # Closing the window does not release the lease.
@@ -149,7 +152,11 @@ def test_support_contact_other_than_https_or_email_is_not_clickable(
 def test_trial_lease_is_upgraded_only_by_successful_key_activation(
     open_dialog, trial_arguments, issue_local_license, local_license
 ):
+    """Each failed activation shows its reason and leaves the trial intact. A valid key ends it."""
+
     def activate(key, computer):
+        """Act as the publisher's shop: the key selects a valid license or a kind of failure."""
+        # A shop request must not block the UI thread.
         assert threading.current_thread() is not threading.main_thread()
         if key == "used":
             raise ActivationRefused("This key is {used} up.")
@@ -272,10 +279,12 @@ def test_expired_trial_offers_purchase_and_accepts_license_key(
 def test_pasted_future_renewal_is_installed_and_stops_renewal_prompts(
     open_dialog, issue_local_license, local_license
 ):
+    """A user who renews early gets a license that starts the day after the current one expires."""
     local_license.write("F", expires=days_from_today(3))
     dialog = open_dialog(checkout("F", **local_license.arguments), SKETCH)
     assert "expires in 4 days" in wait_for_page(dialog, PageKind.LEASE, "Action.RENEW").heading
 
+    # Text that is not a license is rejected.
     dialog.press(ButtonAction.PASTE, "ABCD-1234")
     wait_for_page(dialog, PageKind.LEASE, "clipboard does not contain")
 
@@ -285,10 +294,12 @@ def test_pasted_future_renewal_is_installed_and_stops_renewal_prompts(
     )
     wait_for_page(dialog, PageKind.CONFIRMATION, f"It starts on {days_from_today(4)}")
 
+    # A new window shows the renewal, and no longer offers a purchase.
     dialog = open_dialog(checkout("F", **local_license.arguments), SKETCH)
     page = wait_for_page(dialog, PageKind.LEASE, "Renewed")
     assert page_facts(page)["Renewed until:"] == str(days_from_today(369))
     assert find_purchase_button(page) is None
+    # The next start gets its lease without stopping at a reminder.
     wait_for_lease(open_dialog("F", SKETCH, **local_license.arguments)).checkin()
 
 
@@ -320,12 +331,14 @@ def test_pasting_license_that_adds_nothing_reports_already_licensed(
 def test_pasted_add_on_or_upgrade_is_installed_beside_permanent_license(
     open_dialog, local_license, kind
 ):
+    """Pasted text is accepted if one line adds something, even though another is redundant."""
     new_feature = (
         Feature("G")
         if kind == "add-on"
         else Feature("F", version="2.0", expires=days_from_today(30))
     )
     local_license.write("F")
+    # The 30-day line for F adds nothing to the permanent license.
     features = [Feature("F", expires=days_from_today(30)), new_feature]
     text = issue_license(local_license.key, vendor="test", features=features, hostid=computer_id())
 
@@ -428,6 +441,7 @@ def test_reminder_is_shown_once_per_day_in_last_week_of_trial(
     open_dialog, trial_arguments, local_license
 ):
     def start_shows_reminder(product):
+        """Start the application, dismiss any expiry reminder, and return whether one appeared."""
         dialog = open_dialog("F", product, **trial_arguments)
         wait_until(lambda: "days left" in str(dialog.advance()) or dialog.is_done, "either")
         if was_shown := not dialog.is_done:
@@ -440,10 +454,14 @@ def test_reminder_is_shown_once_per_day_in_last_week_of_trial(
     assert not start_shows_reminder(SKETCH)
     local_license.move_clock(days=22.9)
     assert not start_shows_reminder(SKETCH)
+
+    # Day 23.1: a reminder is due, but only for a Product that has reminders enabled.
     local_license.move_clock(days=0.2)
     assert not start_shows_reminder(None)
     assert not start_shows_reminder(Product("Sketch", remind_days=0))
     assert start_shows_reminder(SKETCH)
+
+    # The next reminder is due a full day later.
     local_license.move_clock(days=0.9)
     assert not start_shows_reminder(SKETCH)
     local_license.move_clock(days=0.2)
@@ -553,11 +571,14 @@ def enter_server(dialog, servername):
 def test_window_switches_trial_to_server_then_borrows_extends_and_returns(
     open_dialog, server, trial_arguments, local_license
 ):
+    """Follow one lease through the window's borrowing workflow, using a single seat throughout."""
     start_signed_server(
         server, local_license, Feature("F", seats=1, borrow_hours=240, expires=days_from_today(99))
     )
     lease = checkout("F", **trial_arguments)
     dialog = open_dialog(lease, SKETCH)
+
+    # Switch from the trial to the server.
     enter_server(dialog, server.servername)
     page = wait_for_page(dialog, PageKind.LEASE, server.servername)
     assert lease.is_local is False
@@ -568,12 +589,15 @@ def test_window_switches_trial_to_server_then_borrows_extends_and_returns(
     assert len(page.field.choices) in (10, 11)
     assert_no_purchase_prompt(page)
 
+    # Borrow the seat until one of the offered dates.
     borrow_end = page.field.choices[2]
     dialog.press(ButtonAction.BORROW, borrow_end)
     page = wait_for_page(dialog, PageKind.LEASE, "is borrowed until")
     assert (
         page_facts(page)["Borrowed until:"] == borrow_end == format_borrow_end(lease.borrowed_until)
     )
+
+    # Extend the borrow period. The current end date is no longer offered.
     assert borrow_end not in page.field.choices
     extended_end = page.field.choices[1]
     dialog.press(ButtonAction.EXTEND, extended_end)
@@ -581,11 +605,14 @@ def test_window_switches_trial_to_server_then_borrows_extends_and_returns(
     assert format_borrow_end(lease.borrowed_until) == extended_end
     assert server.pool()["in_use"] == 1
 
+    # Returning the borrowed seat turns it back into a floating seat.
     dialog.press(ButtonAction.RETURN)
     wait_for_page(dialog, PageKind.LEASE, "was returned")
     assert lease.valid is True
     assert lease.is_borrowed is False
     assert server.pool()["in_use"] == 1
+
+    # After the application checks in, the window offers no further actions.
     lease.checkin()
     assert server.pool()["in_use"] == 0
     assert wait_for_page(dialog, PageKind.LEASE, "released its license").offers == ()
@@ -613,10 +640,12 @@ def test_lease_moves_to_entered_server_only_once_it_grants_seat(open_dialog, ser
     lease = checkout("F", timeout=2)
     dialog = open_dialog(lease)
     with ServerProcess(tmp_path / "new") as new_server:
+        # The new server is not running yet.
         enter_server(dialog, new_server.servername)
         page = wait_for_page(dialog, PageKind.SERVER, "cannot be reached")
         assert page.server == new_server.servername
 
+        # It runs, but denies this user. The lease keeps its old seat, and no setting is saved.
         new_server.options_file.write_text("INCLUDE F USER somebody-else\n")
         dialog.press(ButtonAction.CONNECT, new_server.start().servername)
         wait_for_page(dialog, PageKind.SERVER, "not allowed")
@@ -624,6 +653,7 @@ def test_lease_moves_to_entered_server_only_once_it_grants_seat(open_dialog, ser
         assert server.pool()["in_use"] == 1
         assert not (tmp_path / "user").exists()
 
+        # Without the restriction, it grants a seat.
         new_server.kill()
         new_server.options_file.unlink()
         dialog.press(ButtonAction.CONNECT, new_server.start().servername)
@@ -647,6 +677,8 @@ def test_unreachable_server_is_not_saved_when_checkout_falls_back_to_trial(
 def test_entered_server_with_full_pool_is_saved_and_trial_continues(
     open_dialog, server, trial_arguments, local_license
 ):
+    """Once a site's server is known to have the feature, the user is no longer prompted to buy."""
+    # Another user takes the only seat.
     start_signed_server(server, local_license, Feature("F", seats=1)).checkout()
     lease = checkout("F", **trial_arguments)
     dialog = open_dialog(lease, SKETCH)
@@ -681,6 +713,8 @@ def test_pasted_license_restores_lease_after_trial_expires_in_open_window(
 def test_window_explains_idle_timeout_and_retry_queues_for_seat(
     open_dialog, server, reacquire, expected_text
 ):
+    """The status line depends on whether ``reacquire`` is automatic. Retry works in both modes."""
+    # Seats are released after 2 s without activity, counted from the first touch().
     server.options_file.write_text("TIMEOUTALL 2\n")
     lease = checkout("F", servers=server.start().servername, reacquire=reacquire)
     lease.touch()
@@ -693,6 +727,7 @@ def test_window_explains_idle_timeout_and_retry_queues_for_seat(
     # Another user, on host pc7, takes the only seat.
     other_checkout_id = new_checkout_id()
     server.checkout(other_checkout_id)
+    # Keep the lease from going idle again while it is queued.
     with lease.busy():
         dialog.press(ButtonAction.RETRY)
         wait_for_page(dialog, PageKind.QUEUED, "pc7")

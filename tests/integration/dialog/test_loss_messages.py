@@ -12,7 +12,7 @@ CAUSES = ["", "a-future-cause", "not-running", "loan-ended", "license-ended"]
 
 
 def simulate_lease_loss(cause):
-    """Return the error of a lost lease, and the window's text about that lease."""
+    """Stub a lease that was lost for ``cause``. Return its error and the dialog's loss message."""
     error = LeaseLost("lost", reason="lost", last_confirmed_s_ago=1, feature="F", cause=cause)
 
     def ensure_held():
@@ -21,6 +21,7 @@ def simulate_lease_loss(cause):
     lease = SimpleNamespace(
         state=LeaseState.LOST, license_expires=None, is_local=False, ensure_held=ensure_held
     )
+    # will_reclaim() needs a real lease, and does not affect the message.
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(
             "palclient.dialog.services.lease_snapshot.will_reclaim", lambda *_, **__: True

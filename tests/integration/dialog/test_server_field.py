@@ -105,6 +105,7 @@ def test_untrusted_certificate_is_reported_and_server_is_not_saved(
 def test_required_tls_is_never_downgraded_for_plain_http_server(
     open_dialog, server, tmp_path, tls_required_by
 ):
+    """TLS is required by an https:// address, the site's INI file, or pasted INI lines."""
     server_input = f"https://127.0.0.1:{server.start().port}"
     if tls_required_by == "file":
         write_site_servername(tmp_path, "1@127.0.0.1", "TLS=yes")
@@ -115,6 +116,7 @@ def test_required_tls_is_never_downgraded_for_plain_http_server(
     dialog = open_dialog(timeout=0)
     wait_for_page(enter_server(dialog, server_input), PageKind.REFUSED, NO_TLS_MESSAGE)
     assert server.pool()["in_use"] == 0
+    # The server was not saved in the user's settings.
     assert not (tmp_path / "user").exists()
 
 
@@ -180,6 +182,7 @@ def test_https_address_requires_tls_until_user_presses_back(open_dialog, server,
 def test_dialog_prompts_for_access_key_and_saves_only_correct_one(
     open_dialog, server, access_key_flags, tmp_path, is_server_entered
 ):
+    """The server needs a key. The user entered none, or the site's INI file has an outdated one."""
     server.start(*access_key_flags)
     if not is_server_entered:
         write_site_servername(
@@ -191,6 +194,7 @@ def test_dialog_prompts_for_access_key_and_saves_only_correct_one(
     assert page.field.is_secret is True
     assert page.problem == ""
 
+    # A malformed key and a wrong key are rejected, and the wrong key is not saved.
     dialog.press(ButtonAction.USE_ACCESS_KEY, "two words")
     wait_for_page(dialog, PageKind.REFUSED, "single word")
     dialog.press(ButtonAction.USE_ACCESS_KEY, "a-wrong-key-0123456789")
@@ -201,6 +205,7 @@ def test_dialog_prompts_for_access_key_and_saves_only_correct_one(
     # A pasted key may include the setting's name, whitespace and Unicode direction marks.
     dialog.press(ButtonAction.USE_ACCESS_KEY, f" \u202aLICENSE_ACCESS_KEY={ACCESS_KEY}\u202c\n")
     wait_for_lease(dialog).checkin()
+    # A checkout without the dialog now finds the saved key.
     checkout("F").checkin()
 
 

@@ -59,7 +59,8 @@ def deploy_ini(tmp_path):
 
 def wait_for_reload(dialog):
     """Return the page once the dialog has read the current files, and finished any retry."""
-    # The first new snapshots may come from a read that began before the files changed.
+    # The first new snapshots may come from a read that began before the files changed, so wait for
+    # three. advance() runs the dialog's pending work, and returns None once it has closed.
     for _ in range(3):
         snapshot = dialog._settings_monitor._snapshot
         wait_until(
@@ -78,6 +79,10 @@ def wait_for_reload(dialog):
 def test_open_dialog_gets_seat_once_working_ini_is_deployed(
     open_dialog, deploy_ini, working_servername, initial_servername, action
 ):
+    """The server setting is missing or invalid until an administrator deploys a working file.
+
+    The dialog must notice, even if the user has pressed Help or "Change server" (``action``).
+    """
     if initial_servername:
         deploy_ini(initial_servername)
     dialog = open_dialog()
@@ -143,6 +148,7 @@ def test_unedited_server_form_is_replaced_by_new_error_after_ini_change(
 def test_server_form_in_use_survives_ini_changes_until_checkout_succeeds(
     open_dialog, deploy_ini, server, is_edited
 ):
+    """Reloading the INI file must not discard a form that the user has typed into or opened."""
     dialog = open_dialog(timeout=0)
     wait_for_page(dialog, PageKind.SERVER)
     if is_edited:
@@ -156,9 +162,12 @@ def test_server_form_in_use_survives_ini_changes_until_checkout_succeeds(
         deploy_ini(content)
         page = wait_for_reload(dialog)
         assert page.state == PageKind.SERVER
+        # A new input_revision would make the view reset the field.
         assert page.input_revision == initial_page.input_revision
+    # The form keeps its buttons. Back is for users who opened it with "Change server".
     assert (ButtonAction.RETRY if is_edited else ButtonAction.BACK) in page.buttons
 
+    # The INI file still names this server, so the next automatic retry succeeds.
     server.start()
     wait_for_lease(dialog).checkin()
 
@@ -172,11 +181,14 @@ def test_dialog_stays_queued_after_ini_change_until_new_server_grants(
     dialog = open_dialog()
     queue_page = wait_for_page(dialog, PageKind.QUEUED, "number 1 of 1")
 
+    # Breaking and restoring the file must neither cancel the queued request nor reset the page,
+    # which would change its input_revision.
     for content in (INVALID_SERVERNAME, server.servername):
         deploy_ini(content)
         assert wait_for_reload(dialog).input_revision == queue_page.input_revision
         assert server.pool()["queued"] == 1
 
+    # A second server has a free seat.
     deploy_ini(working_servername)
     wait_for_lease(dialog).checkin()
     wait_until(lambda: server.pool()["queued"] == 0, "the place is given up")

@@ -193,12 +193,15 @@ def cancel_on_error(page):
 def test_missing_cryptography_package_is_reported_once_on_stderr(
     source, server, local_license, monkeypatch, capsys
 ):
+    """Publisher keys need cryptography, whether the source is a server, a trial or neither."""
     local_license.write_trial("F", days=30, shipped=True)
     arguments = {"publisher_keys": local_license.publisher_keys}
     if source == "server":
         arguments["servers"] = server.servername
     elif source == "trial":
         arguments = local_license.arguments
+
+    # Make the import fail, and clear the record of warnings that earlier tests printed.
     monkeypatch.setitem(sys.modules, ED25519_MODULE, None)
     monkeypatch.setattr("palclient.logs._printed_warnings", {})
 

@@ -40,7 +40,11 @@ def expiring_add_on_subscription(subscriber, server, tmp_path):
 
 
 def test_expiring_add_on_triggers_reminder_and_retry_renews_it(subscriber):
-    """The application has a floating seat. Renewing add-on G failed once, at startup."""
+    """Renewing an add-on from its reminder must not disturb the application's floating seat.
+
+    The fixture activates a license for add-on G that is about to expire, and makes the shop refuse
+    the renewal at startup.
+    """
     app = subscriber.start_app()
     assert len(subscriber.reminder_times) == 1
     page = app.reminder_window.page
@@ -48,6 +52,7 @@ def test_expiring_add_on_triggers_reminder_and_retry_renews_it(subscriber):
     assert page.heading == "Your license for G expires in 4 days"
     assert page.default == ButtonAction.RENEW
 
+    # The shop accepts the second request, which the user's retry sends.
     subscriber.shop_handler = lambda _: subscriber.local_license.issue("G", days=30)
     app.press(ButtonAction.RETRY)
     assert app.reminder_window.page.icon == "success"

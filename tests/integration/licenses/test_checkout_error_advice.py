@@ -23,19 +23,25 @@ def server(tmp_path_factory):
 
 @pytest.fixture
 def conflicting_ini_files(server, tmp_path, monkeypatch):
-    """The site INI file, with a running server, and the user's, with a stopped one."""
+    """Yield (site INI, user INI). Only the site's file names the running server.
+
+    This imitates a server migration that missed the user's file, which takes precedence.
+    """
+    # Move both configuration directories into tmp_path, on Linux and on Windows.
     for names, directory in (
         (("XDG_CONFIG_HOME", "WIN_PD_OVERRIDE_LOCAL_APPDATA"), "user"),
         (("XDG_CONFIG_DIRS", "WIN_PD_OVERRIDE_COMMON_APPDATA"), "site"),
     ):
         for name in names:
             monkeypatch.setenv(name, str(tmp_path / directory))
+
     with closed_port() as port:
         old_servername = f"{port}@127.0.0.1"
         site_ini = tmp_path / "site/palclient/palclient.ini"
         site_ini.parent.mkdir(parents=True)
         site_ini.write_text(f"[License]\nSERVERNAME={old_servername}\n")
         user_ini = palclient.save_servername(old_servername)
+        # The administrator updates only the site's file.
         assert cli.main(["redirect", str(site_ini), "--to", server.servername]) == 0
         yield site_ini, user_ini
 

@@ -105,28 +105,35 @@ def test_purchased_license_works_with_clock_before_issue_date(computer):
     assert computer.checkout_at("2001-01-01") == computer.checkout_at("2090-01-10") == "2090-12-31"
 
 
-def test_dated_trial_restarts_once_if_first_use_had_wrong_clock(computer):
+def test_trial_restarts_once_if_first_use_predates_issue_date(computer):
+    """A user whose clock was wrong at first use gets a full trial, but cannot repeat that."""
     # Without an issue date, the trial starts even though the clock is decades behind.
     computer.write_license(trial_days=30, issued=None)
     assert computer.checkout_at("2001-01-01 12:00") == "2001-01-31"
     assert computer.checkout_at("2090-01-10") == "trial-ended"
 
-    # An issue date in 2090 shows that the recorded first use was wrong.
+    # This copy has the default issue date, 2090-01-05, which shows that the first use was wrong.
     computer.write_license(trial_days=30)
     assert computer.checkout_at("2090-01-10 12:00") == "2090-02-09"
 
+    # A copy with a still later issue date does not restart the trial again.
     computer.write_license(trial_days=30, issued=date(2090, 3, 1))
     assert computer.checkout_at("2090-03-01") == "trial-ended"
 
 
 @pytest.mark.parametrize("later_uses, cause", [([], "trial-ended"), (["2090-10-01"], "clock")])
 def test_unusable_trial_restarts_only_with_new_trial_id(computer, later_uses, cause):
-    # By this time the first trial has expired, or the clock is behind its last use.
+    """A publisher can grant a second trial by giving it a new ID. Reissuing one has no effect.
+
+    The first trial has either expired, or is blocked because ``later_uses`` has a future date,
+    which makes today look like a clock rollback.
+    """
     today = "2090-02-20 12:00" if cause == "trial-ended" else "2090-01-11 12:00"
     computer.write_license(trial_days=30)
     for day in ("2090-01-10", *later_uses):
         computer.checkout_at(day)
 
+    # A newer trial without an ID counts as the same trial.
     computer.write_license(trial_days=14, issued=date(2090, 1, 11))
     assert computer.checkout_at(today) == cause
 
@@ -134,6 +141,7 @@ def test_unusable_trial_restarts_only_with_new_trial_id(computer, later_uses, ca
     # The new trial expires 14 days from today.
     assert computer.checkout_at(today) == ("2090-03-06" if cause == "trial-ended" else "2090-01-25")
 
+    # The same ID does not work twice.
     computer.write_license(trial_days=14, trial_id="more", vendor_string="sent again")
     assert computer.checkout_at("2090-04-01") == "trial-ended"
 
@@ -206,8 +214,13 @@ def test_vendors_with_same_feature_name_have_separate_trials(computer):
 def test_refusal_cause_comes_from_purchased_license_not_expired_trial(
     computer, terms, tampered_expiry, cause
 ):
+    """A paying user needs to know why their license is unusable, not that the trial has expired.
+
+    The license either has unsuitable ``terms``, or its expiry date was edited after signing.
+    """
     computer.write_license(trial_days=30)
     computer.checkout_at("2090-01-10")
+
     purchased_license = computer.issue_license(**terms).replace(
         "permanent", tampered_expiry or "permanent"
     )

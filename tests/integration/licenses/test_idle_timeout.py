@@ -76,15 +76,17 @@ def test_idle_lease_queues_for_seat_when_user_becomes_active(idle_timeout_server
 def test_queued_lease_leaves_queue_when_user_goes_idle_again(idle_timeout_server):
     server = idle_timeout_server
     with checkout("CAM", servers=server.servername) as lease:
-        lease.touch()
+        lease.touch()  # The first activity starts the idle timer.
         # The lease times out, and a second user takes the only seat.
         wait_until(
             lambda: server.checkout(SECOND_USER_CHECKOUT_ID, feature="CAM").status == 201,
             "the idle seat",
         )
+        # The user becomes active again, so the lease queues for the seat.
         with lease.busy():
             wait_until(lambda: server.pool("CAM")["queued"], "the queue")
 
+        # After another idle timeout, the lease cancels its request and takes a new checkout ID.
         queued_checkout_id = lease.grant.id
         wait_until(
             lambda: lease.grant.id != queued_checkout_id and not server.pool("CAM")["queued"],

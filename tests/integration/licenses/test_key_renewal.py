@@ -363,6 +363,7 @@ def test_key_is_renewed_in_background_once_per_day_after_activation(harness):
 
 
 def test_running_lease_is_renewed_daily_without_accumulating_license_lines(harness):
+    """Each renewal replaces the key's previous line, and leaves manually installed lines alone."""
     install_license(harness.issue(expires=days_from_today(3)), **harness.local_license.arguments)
     install_license(harness.issue("G"), **harness.local_license.arguments)
     manually_installed_lines = harness.installed_lines()
@@ -371,6 +372,7 @@ def test_running_lease_is_renewed_daily_without_accumulating_license_lines(harne
     _, lease = harness.start_app(on_event=events.append)
     harness.wait_for_renewals()
 
+    # Four timer ticks in two days cause two renewals, each for 30 days and with one event.
     for _ in range(4):
         harness.advance_days(0.5)
     assert len(harness.shop_requests) == 2
@@ -464,12 +466,15 @@ def test_permanent_license_is_renewed_only_for_newer_application_version(harness
     harness.shop_handler = harness.issue
     harness.activate_key()
     harness.advance_days(2)
+
+    # The license covers version 1.0, so neither a start nor a manual retry contacts the shop.
     harness.run_app(version="1.0")
     service, lease = harness.start_app(version="1.0")
     service.enable_key_renewal()
     service.refresh(lease, override=None, wait_s=0.0)
     assert harness.shop_requests == []
 
+    # Version 2.0 needs a new license, which replaces the old one.
     harness.shop_handler = lambda: harness.issue(version="2.0")
     harness.run_app(version="2.0")
     assert len(harness.shop_requests) == 1
@@ -491,13 +496,14 @@ def test_startup_waits_for_renewal_only_to_keep_subscriber_off_trial(
     if case == "deleted":
         harness.local_license.path.unlink()
     else:
-        harness.advance_days(40)
-    if case == "silent site":
+        harness.advance_days(40)  # The 30-day license expires.
+    if case == "silent site":  # A server is configured, but unreachable.
         write_site_servername(tmp_path, "1@127.0.0.1")
     elif case == "seat":
         start_signed_server(server, harness.local_license, Feature("F", seats=1))
         write_site_servername(tmp_path, server.servername)
     if case in ("seat", "module"):
+        # Block the shop, so that waiting for it would fail the test.
         harness.shop_may_respond.clear()
 
     service, lease = harness.start_app(
@@ -510,13 +516,19 @@ def test_startup_waits_for_renewal_only_to_keep_subscriber_off_trial(
 
 
 def test_each_new_version_on_trial_triggers_one_extra_renewal(harness):
-    """The activation, for version 1.0, has already used up today's regular shop request."""
+    """An upgraded application that falls back to its trial checks the shop for a newer license.
+
+    It does so once per version, even if the activation has used up the regular daily request.
+    """
     harness.activate_key()
     harness.local_license.write_trial("F", shipped=True, version="3.0")
+
+    # The shop still issues only version 1.0. The second start sends no further request.
     for _ in range(2):
         harness.run_app(version="2.0")
     assert len(harness.shop_requests) == 1
 
+    # Version 3.0 gets its own request on the same day, and this time the shop covers it.
     harness.shop_handler = lambda: harness.issue(expires=days_from_today(30), version="3.0")
     _, lease = harness.start_app(version="3.0")
     harness.wait_for_renewals()
@@ -585,6 +597,7 @@ def test_expired_license_contacts_shop_only_on_first_attempt_or_user_retry(harne
 def test_renewal_response_after_timeout_is_still_installed(harness, monkeypatch):
     monkeypatch.setattr(keyring, "RENEWAL_TIMEOUT_S", 0.0)
     harness.activate_key()
+    # Let the 30-day license expire, and delay the shop's response.
     harness.advance_days(40)
     harness.shop_may_respond.clear()
 
@@ -593,6 +606,7 @@ def test_renewal_response_after_timeout_is_still_installed(harness, monkeypatch)
         service.check_out(override=None, wait_s=0.0)
     assert service.keys.stored_key.outcome is ActivationOutcome.UNREACHABLE
 
+    # The shop now responds, after the checkout has given up.
     harness.wait_for_renewals()
     assert harness.run_app().license_expires == days_from_today(30)
 
@@ -620,11 +634,11 @@ def test_renewal_is_delayed_after_wake_from_sleep(harness, monkeypatch):
     offset_s = [86_400]
     monkeypatch.setattr(renewer, "monotonic", lambda: real_monotonic() + offset_s[0])
     harness.advance_days(1)
-    # The delay runs out during the second step.
+    # Advance by 60% of the delay twice. Only the second step may trigger the renewal.
     for _ in range(2):
         assert harness.shop_requests == []
         offset_s[0] += renewer.DELAY_AFTER_WAKE_S * 0.6
-        harness.advance_days(0)
+        harness.advance_days(0)  # Fire the renewal timer without changing the date.
     assert len(harness.shop_requests) == 1
 
 
@@ -682,9 +696,12 @@ def test_lease_keeps_floating_seat_when_expired_local_license_is_renewed(harness
     start_signed_server(server, harness.local_license, Feature("F", seats=1))
     write_site_servername(tmp_path, server.servername)
 
+    # Delay the shop's renewal of the expired license, so that startup takes a floating seat.
     harness.shop_may_respond.clear()
     _, lease = harness.start_app()
     grant_id = lease.grant.id
+
+    # The shop now responds with a new 30-day license.
     harness.wait_for_renewals()
     assert harness.installed_lines()[-1] == ("F", days_from_today(30))
     assert lease.is_local is False
@@ -740,11 +757,13 @@ def test_hanging_renewal_does_not_block_exit_and_is_stored_as_unreachable(harnes
     harness.activate_key()
     arguments = json.dumps(harness.local_license.arguments, default=str)
 
+    # The child starts a renewal that never returns, prints "ended", and must then exit.
     with PythonProcess(APP_WITH_HANGING_SHOP, arguments, environment=dict(os.environ)) as child:
         child.wait_for_line("ended")
         assert child.process.wait(WAIT_TIMEOUT_S) == 0
 
-    # Block the shop, so that the stored outcome is still that of the child's request.
+    # Start again near the end of the 30-day license, when another renewal is due. Block the shop,
+    # so that the stored outcome is still that of the child's request.
     harness.advance_days(26)
     harness.shop_may_respond.clear()
     service, _ = harness.start_app()
@@ -806,7 +825,11 @@ def test_deactivation_removes_key_and_only_its_license_lines(harness, list_key_f
 def test_deactivation_deletes_license_and_lease_falls_back_to_next_source(
     harness, server, tmp_path, source
 ):
-    """In the "link" case, the license file is a symlink and there is no other source."""
+    """After deactivation, the lease uses the trial or a server, or becomes invalid without one.
+
+    In the "link" case, there is no other source, and the license file is a symlink. Both the link
+    and its target must be deleted.
+    """
     if source == "trial":
         harness.local_license.write_trial("F", days=10, shipped=True)
     if source == "server":
@@ -818,6 +841,7 @@ def test_deactivation_deletes_license_and_lease_falls_back_to_next_source(
         (tmp_path / "linked.lic").touch()
         harness.local_license.path.symlink_to(tmp_path / "linked.lic")
 
+    # The shop's comment line must not keep the otherwise empty file from being deleted.
     harness.shop_handler = lambda: f"# Thank you.\n{harness.issue(expires=days_from_today(30))}"
     harness.activate_key()
     service, lease = harness.start_app()
@@ -832,6 +856,8 @@ def test_deactivation_deletes_license_and_lease_falls_back_to_next_source(
         actual_source = "server"
     assert actual_source == source.replace("link", "none")
     assert lease.is_local == (source != "server")
+
+    # The license file is gone, as is any symlink target.
     assert not os.path.lexists(harness.local_license.path)
     assert not (tmp_path / "linked.lic").exists()
 
@@ -865,9 +891,12 @@ def test_failed_deactivation_keeps_key_and_license(harness, error, expected_erro
 
 
 def test_renewal_response_after_deactivation_is_discarded(harness, list_key_files, monkeypatch):
+    """A late renewal must not reinstall the license or key that the user has just deactivated."""
+    # Do not let the deactivation wait for the pending renewal.
     monkeypatch.setattr(keyring, "LOCK_TIMEOUT_S", 0.0)
     harness.activate_key()
     harness.advance_days(1)
+    # Delay the shop's response until wait_for_renewals().
     harness.shop_may_respond.clear()
     service, lease = harness.start_app()
     wait_until(lambda: harness.shop_requests, "the call")
@@ -888,6 +917,10 @@ def test_deactivation_waits_for_pending_renewal_and_blocks_new_ones(harness, mon
     wait_until(lambda: harness.shop_requests, "the call")
 
     def finish_renewal_and_advance_day(is_renewal_done, timeout_s):
+        """Stand in for the deactivation's wait: finish the renewal, and make the next one due.
+
+        Returns True, as the real wait does when it has not timed out.
+        """
         # Intercept only the deactivation's wait. The renewal thread calls this function too.
         if threading.current_thread() is not test_thread:
             return real_wait_until(is_renewal_done, timeout_s)

@@ -26,6 +26,7 @@ lease = asyncio.run(main())
 
 @pytest.mark.parametrize("api", CHECKOUT_SNIPPETS)
 def test_local_checkout_imports_no_network_modules(local_license, tmp_path, api):
+    # Cover both local sources: two APIs use a bundled trial, and the rest a node-locked license.
     if api in {"checkout", "seat"}:
         local_license.write_trial("CAM", shipped=True)
     else:

@@ -21,7 +21,7 @@ def license_path(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("signed", [False, True])
 def test_floating_and_borrowed_leases_follow_license_terms(license_path, signed):
-    """DUP_GROUP lets two checkouts by one user and host share the only seat, then borrow it."""
+    """The terms given to `license new` apply to a floating seat, and still apply once borrowed."""
     terms = ["--vendor-string", VENDOR_STRING, "--dup-group", "uh", "--expires", "2999-01-31"]
     assert (
         cli.main(["license", "new", str(license_path), *BASE_FLAGS, *terms, "--borrow", "1"]) == 0
@@ -33,11 +33,14 @@ def test_floating_and_borrowed_leases_follow_license_terms(license_path, signed)
     ) as triad:
         key_options = {"publisher_keys": triad.publisher_keys} if signed else {}
         with Client(triad.servername, **key_options) as client:
+            # "--dup-group uh" lets one user on one host share the only seat, and borrow it too.
             with client.checkout("X"), client.checkout("X") as second_lease:
                 assert (second_lease.license_expires, second_lease.vendor_string) == expected_terms
                 client.borrow("X", for_s=600)
                 assert second_lease.valid is True
                 assert client.usage()[0].in_use == 1
+
+            # Another user cannot share that seat.
             other_client = Client(
                 triad.servername, holder=Holder(user="bob", host="pc"), **key_options
             )
@@ -45,6 +48,7 @@ def test_floating_and_borrowed_leases_follow_license_terms(license_path, signed)
                 other_client.checkout("X", offline="never")
         servername = triad.servername
 
+    # The triad has stopped, so the terms must come from the stored borrowed seat.
     with (
         Client(servername, **key_options) as offline_client,
         offline_client.checkout("X", timeout=0) as lease,

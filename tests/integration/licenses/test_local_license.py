@@ -34,6 +34,7 @@ def checkout_expiry_date(local_license):
 
 
 def test_local_license_gives_lease_without_server_or_settings(local_license):
+    """A node-locked lease has the license's terms, and the usual lease methods and events."""
     local_license.write("CAM", expires=IN_100_DAYS, vendor_string="Müller", version="2.0")
     events = []
     with checkout("CAM", count=9, on_event=events.append, **local_license.arguments) as lease:
@@ -43,17 +44,21 @@ def test_local_license_gives_lease_without_server_or_settings(local_license):
         assert lease.license_expires == IN_100_DAYS
         assert lease.vendor_string == "Müller"
         assert lease.version == "2.0"
-        assert lease.count == 9
+        assert lease.count == 9  # A node-locked license has no seat limit.
         assert lease.master is None
+
+        # Reporting activity is harmless, but borrowing needs a server.
         lease.touch()
         with pytest.raises(ConfigError, match="nothing to borrow"):
             lease.borrow(for_s=60)
+
     assert not lease.valid
     wait_until(lambda: len(events) == 2, "the events")
     assert [type(event).__name__ for event in events] == ["Acquired", "Returned"]
 
 
 def test_all_checkout_apis_and_exec_accept_license_file(local_license):
+    """A node-locked license works without a server in the async API, the sync API and the CLI."""
     path = local_license.write("CAM")
     arguments = local_license.arguments
 
@@ -73,10 +78,13 @@ def test_all_checkout_apis_and_exec_accept_license_file(local_license):
         assert shared_seat.license_expires is None
         lease = client.with_options(timeout=1).checkout("CAM")
         assert not lease.wait_lost(0.01)
+        # A status query still needs a server.
         with pytest.raises(ConfigError, match="SERVERNAME"):
             client.status()
+    # Closing the client has released its lease.
     assert not lease.valid
 
+    # `exec` passes on the command's exit code, which shows that the command ran.
     flags = ["--license-file", str(path), "--publisher-key", local_license.key.public]
     assert cli.main(["exec", "CAM", *flags, "--", sys.executable, "-c", "exit(7)"]) == 7
 
@@ -199,10 +207,13 @@ def test_lease_is_lost_when_license_expires(local_license, monkeypatch):
 
 
 def test_usage_record_in_newer_format_blocks_trial_and_is_not_overwritten(local_license):
+    """After a downgrade, overwriting a record that cannot be parsed would restart the trial."""
     local_license.write_trial("CAM")
+    # The first checkout creates the trial's usage record.
     checkout_expiry_date(local_license)
     # There may be several: an earlier test's lease can write its record here late.
     records = list((find_state_directory("palclient") / "local").glob("*.json"))
+    # "palclient_use" holds the record's format version.
     newer_content = json.dumps({"palclient_use": 2})
     for record in records:
         record.write_text(newer_content)

@@ -73,15 +73,18 @@ def stays_valid(lease, until):
 
 
 def test_all_checkout_apis_and_exec_accept_trial_file(local_license):
+    """A bundled trial works in the async API, the sync API and the CLI, and is never modified."""
     path = local_license.write_trial("CAM", shipped=True)
     arguments = {"trial_file": path, "publisher_keys": local_license.publisher_keys}
     original_content = path.read_bytes()
 
     async def check_async_apis():
+        """Check that both async APIs accept the trial, and that refresh() upgrades from it."""
         async with palclient.acheckout("CAM", **arguments) as trial_lease:
             assert trial_lease.is_trial
         async with palclient.AsyncClient(**local_license.arguments) as client:
             lease = await client.checkout("CAM")
+            # Install a full license while the trial is in use.
             local_license.write("CAM")
             await lease.refresh()
             assert lease.valid is True
@@ -95,6 +98,7 @@ def test_all_checkout_apis_and_exec_accept_trial_file(local_license):
         assert shared_seat.is_trial is True
         assert client_lease.is_trial is True
 
+    # `exec` passes on the command's exit code, which shows that the command ran.
     flags = ["--trial-file", str(path), "--publisher-key", local_license.key.public]
     assert cli.main(["exec", "CAM", *flags, "--", sys.executable, "-c", "exit(7)"]) == 7
     assert path.read_bytes() == original_content
@@ -118,7 +122,9 @@ def test_purchased_license_in_trial_file_is_ignored(local_license):
 def test_shipped_trial_is_used_only_if_server_is_down_or_has_no_license(
     local_license, one_seat_server, unreachable_servername
 ):
+    """The trial bundled with an application is a last resort, and must not bypass seat limits."""
     trial = local_license.write_trial("CAM", shipped=True, version="9").read_text()
+    # Installing a copy as the user's license file must not give the trial priority.
     local_license.path.write_text(trial)
     arguments = local_license.arguments | {"servers": one_seat_server.servername}
 
@@ -132,14 +138,18 @@ def test_shipped_trial_is_used_only_if_server_is_down_or_has_no_license(
         assert "trial" not in str(caught.value)
         with pytest.raises(palclient.CheckoutDenied, match="fewer seats"):
             checkout("CAM", count=5, **arguments)
+
+        # The server has no license for this version, but the trial covers up to version 9.
         with checkout("CAM", version="2.0", **arguments) as newer_version_lease:
             assert newer_version_lease.is_trial
 
+    # The server is down.
     with checkout(
         "CAM", **arguments | {"servers": unreachable_servername, "timeout": 0}
     ) as offline_lease:
         assert offline_lease.is_trial
 
+    # The server has no license for this feature.
     local_license.write_trial("CAD", shipped=True)
     with checkout("CAD", **arguments) as other_feature_lease:
         assert other_feature_lease.is_trial
@@ -180,6 +190,7 @@ def test_fallback_to_trial_releases_seat_whose_grant_response_was_lost(
 def test_expired_trial_is_reported_only_without_server_or_other_license(
     local_license, unreachable_servername
 ):
+    """The error should name the problem that the user needs to fix, which may not be the trial."""
     local_license.write_trial("CAM", days=1, shipped=True)
     checkout("CAM", **local_license.arguments).checkin()
     local_license.move_clock(days=2)
@@ -190,7 +201,11 @@ def test_expired_trial_is_reported_only_without_server_or_other_license(
         return caught.value.local_license.cause
 
     assert refusal_cause() == "trial-ended"
+
+    # With a server configured, the error says only that no node-locked license is installed.
     assert refusal_cause(servers=unreachable_servername, timeout=0) == "missing"
+
+    # A license for the wrong computer also matters more than the expired trial.
     local_license.write("CAM", other_machine=True)
     assert refusal_cause() == "other-machine"
 
@@ -208,6 +223,7 @@ def test_trial_starts_with_missing_ini_but_not_with_invalid_servername(local_lic
 def test_expiring_trial_switches_to_server_without_interruption(
     local_license, one_seat_server, monkeypatch
 ):
+    """The lease stays valid and keeps its ID. The switch emits Reacquired, and no Lost event."""
     local_license.write_trial("CAM", days=1)
     # A lease requests a seat during the last 10 s of its trial.
     advance_to_near_trial_expiry(local_license, remaining_s=14, trial_days=1)
@@ -219,6 +235,7 @@ def test_expiring_trial_switches_to_server_without_interruption(
         monkeypatch.setattr(
             LocalLicenseLease, "release", lambda _: disk_ready.wait(2 * WAIT_TIMEOUT_S)
         )
+
         # A server is configured while the application is running.
         save_servername(one_seat_server.servername)
         assert lease.is_trial
@@ -280,6 +297,7 @@ def test_installed_renewal_takes_over_at_midnight_without_interruption(
 
 
 def test_exec_on_loss_stop_keeps_running_when_renewal_takes_over(local_license, monkeypatch):
+    """`exec --on-loss stop` must not stop its command if a renewal follows the expired license."""
     last_day = datetime.now(UTC).date() + timedelta(days=10)
     current_license = local_license.write("CAM", expires=last_day).read_text()
     renewal = local_license.write("CAM", starts=last_day + timedelta(days=1)).read_text()
@@ -293,11 +311,15 @@ def test_exec_on_loss_stop_keeps_running_when_renewal_takes_over(local_license, 
     monkeypatch.setattr(ChildProcess, "run", run_after_expiry)
     flags = ["--license-file", str(local_license.path), "--publisher-key", local_license.key.public]
     command = [sys.executable, "-c", "exit(7)"]
+    # Getting the command's own exit code shows that it ran to completion.
     assert cli.main(["exec", "CAM", "--on-loss", "stop", *flags, "--", *command]) == 7
 
 
 def test_reclaim_is_postponed_if_trial_just_expired_and_no_server_is_set(local_license):
-    """Otherwise the renewal thread would retry in a busy loop, and never report the expiry."""
+    """A lease with no license source left must schedule its next checkout ("claim") for later.
+
+    Otherwise the renewal thread would retry in a busy loop, and never report the expiry.
+    """
     local_license.write_trial("CAM", shipped=True)
     with checkout("CAM", **local_license.arguments) as lease:
         record = lease._record
@@ -305,11 +327,14 @@ def test_reclaim_is_postponed_if_trial_just_expired_and_no_server_is_set(local_l
         # Stop the renewal thread, so that the test can run its next step directly.
         thread.stop()
         thread.join(WAIT_TIMEOUT_S)
+
+        # Remove the trial, expire the lease, and make its next claim due immediately.
         local_license.trial_path.unlink()
         expired_at = monotonic()
         record.valid_until = expired_at
         record.claim_at = expired_at
 
+        # Run the step that decides whether to send the claim.
         may_claim, _ = run(record.context.prepare_claim(record, expired_at), None)
         assert not may_claim
         next_claim_at = lease._session.leases.next_claim()[0]
@@ -341,6 +366,7 @@ def test_trial_expiry_does_not_suggest_purchase_while_server_is_down(
         local_license.move_clock(days=2)
         with pytest.raises(LeaseLost) as caught:
             lease.ensure_held()
+    # The purchase advice would be "ask your supplier for a new license".
     assert "supplier" not in caught.value.user_message
 
 
@@ -349,6 +375,7 @@ def test_trial_expiry_does_not_suggest_purchase_while_server_is_down(
 def test_refresh_moves_lease_to_newly_saved_server(
     local_license, one_seat_server, unreachable_servername, tmp_path, uses_explicit_client
 ):
+    """refresh() follows each change of the saved server, and never loses or leaks a seat."""
     local_license.write_trial("CAM", shipped=True)
     client = Client(**local_license.arguments)
     events = []
@@ -357,6 +384,7 @@ def test_refresh_moves_lease_to_newly_saved_server(
     else:
         lease = palclient.checkout("CAM", on_event=events.append, **local_license.arguments)
 
+    # The lease moves from the trial to the first server.
     save_servername(one_seat_server.servername)
     lease.refresh()
     assert lease.valid is True
@@ -364,24 +392,26 @@ def test_refresh_moves_lease_to_newly_saved_server(
     assert seats_in_use(one_seat_server) == 1
 
     # With unchanged settings, the lease keeps its grant.
-    seq = lease.grant.seq
+    grant_number = lease.grant.seq
     lease.refresh()
-    assert lease.grant.seq == seq
+    assert lease.grant.seq == grant_number
 
+    # If the new server is unreachable, the lease keeps its current seat.
     save_servername(unreachable_servername)
     with pytest.raises(NoServerReachable):
         lease.refresh(timeout=0)
     assert lease.valid is True
     assert lease.is_trial is False
-    assert lease.grant.seq == seq
+    assert lease.grant.seq == grant_number
 
     # Another name for the same server must not require a second seat.
     save_servername(f"{one_seat_server.port}@localhost")
     lease.refresh()
-    assert lease.grant.seq == seq
+    assert lease.grant.seq == grant_number
     assert lease.master.host == "localhost"
     assert seats_in_use(one_seat_server) == 1
 
+    # A move to a second server releases the first seat. The check-in goes to the new server.
     with start_one_seat_server(tmp_path / "other", local_license.key) as second_server:
         save_servername(second_server.servername)
         lease.refresh()
@@ -395,6 +425,7 @@ def test_refresh_moves_lease_to_newly_saved_server(
         assert lease.valid is False
         assert seats_in_use(second_server) == 0
 
+    # After the initial event, only the two real moves and the check-in are reported.
     wait_until(lambda: len(events) == 4, "the events")
     assert [type(event) for event in events[1:]] == [Reacquired, Reacquired, palclient.Returned]
 
@@ -459,17 +490,20 @@ def test_switch_to_local_license_releases_floating_but_not_borrowed_seat(
 ):
     arguments = local_license.arguments | {"servers": one_seat_server.servername}
     with checkout("CAM", **arguments) as lease:
+        # Installing a node-locked license releases the floating seat.
         local_license.write("CAM")
         lease.refresh()
         assert lease.is_local
         wait_until(lambda: seats_in_use(one_seat_server) == 0, "the seat is back")
 
+        # Without that license, the lease returns to the server. Then borrow its seat.
         local_license.path.unlink()
         lease.refresh()
         lease.borrow(for_s=3600)
         lease.refresh()
         assert lease.is_borrowed
 
+        # The node-locked license takes priority over the borrowed seat too.
         local_license.write("CAM")
         lease.refresh()
         assert lease.is_local is True
@@ -517,12 +551,15 @@ def test_unreferenced_trial_lease_is_finalized_without_cycle_collector(local_lic
 
 @pytest.mark.triad(features={"CAM": 1}, signed=True)
 def test_local_license_and_triad_fixtures_support_trial_to_server_switch(local_license, triad):
+    """The two pytest fixtures share a publisher key, so one checkout can trust both."""
     assert local_license.publisher_keys == list(triad.publisher_keys)
     local_license.write_trial("CAM", days=14)
     with checkout("CAM", servers=triad.servername, **local_license.arguments) as lease:
         local_license.move_clock(days=13)
         assert lease.valid is True
         assert lease.is_trial is True
+
+        # The 14-day trial expires, and the lease takes a seat from the triad.
         local_license.move_clock(days=2)
         assert lease.valid is True
         assert lease.is_local is False
