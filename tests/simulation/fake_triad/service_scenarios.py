@@ -111,7 +111,7 @@ def _join_queue(
 
 
 def partitioned_master() -> tuple[str, ...]:
-    """Check that a partitioned master confirms no grant, check-in or queue position (E4).
+    """Check that a partitioned master confirms no grant, check-in or queue position.
 
     Clients that it finally refuses must cancel their requests, so that no seat leaks.
     """
@@ -123,6 +123,8 @@ def partitioned_master() -> tuple[str, ...]:
     waiter.on_event = lambda _client, event: (
         confirmed.append("a place") if isinstance(event, Waiting) else None
     )
+
+    # Isolate the master, and send it checkouts, a check-in and a request to queue.
     _partition(history, "primary", {"secondary", "tertiary"})
     requester.checkout(
         FEATURE,
@@ -141,7 +143,8 @@ def partitioned_master() -> tuple[str, ...]:
 
     if lease_id in history.checks._returned:
         confirmed.append("a return")
-    # Too late for this master, whose last heartbeat was lost, and early enough for the next.
+
+    # Heal the network: too late to keep this master, but in time for the next election.
     history.world.network.cut_links.clear()
     history.world.advance(FAILOVER_WAIT_S)
 
@@ -158,10 +161,11 @@ def partitioned_master() -> tuple[str, ...]:
 def lost_grant_and_checkins() -> tuple[str, ...]:
     """Check that a lost grant response and lost check-ins free their seats well before the TTL."""
     history = ScriptedTriadSimulation()
-    requester, second, third = history.clients[:3]
+    requester, holder, newcomer = history.clients[:3]
     node_names = {node.name for node in history.nodes}
-    ids = [history.checkout(second, timeout_s=0.5)[0]]
+    held_ids = [history.checkout(holder, timeout_s=0.5)[0]]
 
+    # Drop the responses to a checkout. Its client gives up, and must cancel the unseen grant.
     history.world.network.cut_links |= {(node, requester.name) for node in node_names}
     history.world.after(1.5, history.world.network.cut_links.clear)
     history.checkout(requester, timeout_s=0.0)
@@ -169,19 +173,21 @@ def lost_grant_and_checkins() -> tuple[str, ...]:
 
     failures = (
         ["leak: a seat whose reply was lost stays taken"]
-        if set(seats_by_checkout(_find_master(history))) - set(ids)
+        if set(seats_by_checkout(_find_master(history))) - set(held_ids)
         else []
     )
-    ids.append(history.checkout(second, timeout_s=0.5)[0])
+    held_ids.append(history.checkout(holder, timeout_s=0.5)[0])
 
-    _partition(history, second.name, node_names)
-    for lease_id in ids:
-        second.checkin(lease_id)
+    # The holder checks in during a partition, and must retry once that heals.
+    _partition(history, holder.name, node_names)
+    for lease_id in held_ids:
+        holder.checkin(lease_id)
     history.world.after(4.2, history.world.network.cut_links.clear)
     history.world.advance(6.5)
 
-    history.checkout(third, count=history.profile.seats, timeout_s=0.5)
-    granted = bool(third.records)
+    # The whole pool must be free again.
+    history.checkout(newcomer, count=history.profile.seats, timeout_s=0.5)
+    granted = bool(newcomer.records)
     return (
         *failures,
         *([] if granted else ["leak: a lost return is not repeated"]),
@@ -219,10 +225,16 @@ def partitioned_holder() -> tuple[str, ...]:
 
 
 def retried_checkout() -> tuple[str, ...]:
-    """Check that a retried checkout also restarts the lease's TTL on the master (G1, G3)."""
+    """Check that a retried checkout also restarts the lease's TTL on the master.
+
+    The client counts the TTL from its retry, so the master would otherwise free the seats too
+    early.
+    """
     history = ScriptedTriadSimulation()
     holder = history.clients[0]
     history.checks.allow_lease_loss()
+
+    # Drop the response to the first attempt, and wait until the retry is granted.
     history.world.network.cut_links |= {(node.name, holder.name) for node in history.nodes}
     holder.checkout(
         FEATURE, count=history.profile.seats, timeout_s=8.0, wait_s=0.0, on_done=ignore_result
@@ -238,7 +250,7 @@ def retried_checkout() -> tuple[str, ...]:
 
 
 def renewal_before_handover() -> tuple[str, ...]:
-    """Check that a new master honors a renewal made just before the handover (E3).
+    """Check that a new master honors a renewal made just before the handover.
 
     It may have received the seat table before that renewal, so it cannot know about it.
     """
@@ -249,6 +261,7 @@ def renewal_before_handover() -> tuple[str, ...]:
 
     history.checkout(history.clients[0], count=history.profile.seats, timeout_s=0.5)
     primary.start()
+    # Renew continuously until the secondary hands over to the restarted primary.
     for _ in range(200):
         history.clients[0].leases.make_all_due(history.clients[0].local_now)
         history.world.advance(0.05)
@@ -302,7 +315,7 @@ def killed_holder() -> tuple[str, ...]:
 
 
 def delayed_duplicate_checkout() -> tuple[str, ...]:
-    """Check that the next two masters reject a delayed checkout whose ID was checked in (G3)."""
+    """Check that the next two masters reject a delayed checkout whose ID was checked in."""
     history = ScriptedTriadSimulation()
     client = history.clients[0]
     lease_id, _ = history.checkout(client, timeout_s=0.5)
@@ -311,6 +324,7 @@ def delayed_duplicate_checkout() -> tuple[str, ...]:
     client.checkin(lease_id)
     history.world.advance(0.1)
 
+    # Replay the checkout to the secondary, then to the restarted primary. Expect 410 Gone.
     history.nodes[0].crash()
     statuses: list[int] = []
     for _ in range(2):
@@ -383,16 +397,18 @@ def disconnected_long_poll() -> tuple[str, ...]:
 
 
 def all_nodes_crash() -> tuple[str, ...]:
-    """Check that a lease survives two simultaneous crashes of all nodes (E7)."""
+    """Check that a lease survives two simultaneous crashes of all nodes."""
     history = ScriptedTriadSimulation()
     client = history.clients[0]
     lease_id, errors = history.checkout(client, count=history.profile.seats, timeout_s=0.5)
+
     for _ in range(2):
         for node in history.nodes:
             node.crash()
         for node in history.nodes:
             node.start()
         history.world.advance(FAILOVER_WAIT_S)
+
     is_valid = lease_id in client.records and client.records[lease_id].is_valid(client.local_now)
     is_taken = seats_by_checkout(_find_master(history)) == {lease_id: history.profile.seats}
     failures = (
@@ -404,7 +420,7 @@ def all_nodes_crash() -> tuple[str, ...]:
 
 
 def fencing_tokens_after_data_loss() -> tuple[str, ...]:
-    """Check that no fencing token is reused after both copies of the newest grants are lost (E2).
+    """Check that no fencing token is reused after both copies of the newest grants are lost.
 
     One node is killed, and the other loses its unflushed records in a power cut.
     """
@@ -412,10 +428,13 @@ def fencing_tokens_after_data_loss() -> tuple[str, ...]:
     primary, secondary, tertiary = history.nodes
     for node in history.nodes:
         node.disk.fsync = False
+
+    # Only the primary and the secondary record these grants.
     tertiary.crash()
     for client in history.clients[:2]:
         lease_id, _ = history.checkout(client, timeout_s=0.5)
         client.checkin(lease_id)
+
     primary.crash()
     secondary.crash(power_cut=True)
     for node in (secondary, tertiary):
@@ -439,10 +458,12 @@ def _find_master(history: ScriptedTriadSimulation) -> SimulatedNodeProcess:
 
 
 def power_cut_after_borrowing() -> tuple[str, ...]:
-    """Check that borrowed seats are not granted again after all nodes lose power (B1)."""
+    """Check that borrowed seats are not granted again after all nodes lose power."""
     history = ScriptedTriadSimulation()
     client, other = history.clients[:2]
     successes: list[bool] = []
+
+    # Borrowed seats must be flushed to disk even with fsync disabled.
     for node in history.nodes:
         node.disk.fsync = False
     for _ in range(history.profile.seats):
@@ -459,6 +480,7 @@ def power_cut_after_borrowing() -> tuple[str, ...]:
         node.start()
     history.world.advance(4 * history.ttl_s)
 
+    # If this is granted, the invariant checks report an over-issue.
     history.checkout(other, timeout_s=1.0)
     return (
         *failed_checks(history),
@@ -467,7 +489,10 @@ def power_cut_after_borrowing() -> tuple[str, ...]:
 
 
 def borrow_lowwater_after_failover() -> tuple[str, ...]:
-    """Check that BORROW_LOWWATER counts a seat that was borrowed from the previous master (B4)."""
+    """Check that the borrowing limit counts a seat that was borrowed from the previous master.
+
+    BORROW_LOWWATER is the number of seats that must remain for ordinary checkouts.
+    """
     history = ScriptedTriadSimulation()
     client, other = history.clients[:2]
     successes: list[bool] = []
@@ -475,6 +500,8 @@ def borrow_lowwater_after_failover() -> tuple[str, ...]:
     options = read_options_file(f"BORROW_LOWWATER {FEATURE} 1".encode())
     for node in history.nodes:
         node.handle(ReloadOptions(options=options))
+
+    # Try to borrow one seat before a failover, and another after it.
     for _ in range(2):
         client.borrow(
             FEATURE,
@@ -501,7 +528,7 @@ def borrow_lowwater_after_failover() -> tuple[str, ...]:
 
 
 def client_clock_set_back() -> tuple[str, ...]:
-    """Check that setting a client's clock back does not extend its borrowed seats (B5)."""
+    """Check that setting a client's clock back does not extend its borrowed seats."""
     history = ScriptedTriadSimulation()
     client, other = history.clients[:2]
     successes: list[bool] = []
@@ -516,6 +543,7 @@ def client_clock_set_back() -> tuple[str, ...]:
 
     client.set_clock_back(2 * 3600)
     history.world.advance(3 + 2 * history.ttl_s)
+    # The seats have expired on the master. If the borrower still used them, this would over-issue.
     _, errors = history.checkout(other, timeout_s=1.0)
     return (
         *failed_checks(history),

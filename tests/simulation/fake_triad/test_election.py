@@ -68,7 +68,10 @@ def test_expected_master_is_elected_after_staggered_start(
     *,
     primary_is_master: bool,
 ) -> None:
-    """Covers every combination of running nodes and cut links (T1, T2, T4, T5, T7, T8)."""
+    """Nodes start one by one, for every combination of running nodes and cut links.
+
+    Only the node that the reference model predicts may serve, and none without a quorum.
+    """
     triad, current_master = start_staggered(
         order, running, cut_links, primary_is_master=primary_is_master
     )
@@ -85,7 +88,7 @@ def test_expected_master_is_elected_after_staggered_start(
 def test_expected_master_is_elected_after_simultaneous_start(
     running: frozenset[Role], cut_links: frozenset[Link], *, primary_is_master: bool
 ) -> None:
-    """With no previous master, the primary wins if it can reach another node (T3, T8)."""
+    """With no previous master, the primary wins if it can reach another node."""
     triad = InMemoryTriad(primary_is_master=primary_is_master)
     for link in cut_links:
         triad.cut_link(*link)
@@ -160,5 +163,5 @@ def test_non_master_reports_status_but_refuses_checkouts(
             token = triad.send_request(
                 role, Checkout(id=role.value, feature="RISK", version="0", count=1, holder=HOLDER)
             )
-            # 421 redirects to the master, and 503 means that there is none (T9).
+            # 421 redirects to the master, and 503 means that there is none.
             assert triad.responses[token].status in {421, 503}

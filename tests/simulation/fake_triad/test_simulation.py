@@ -231,6 +231,10 @@ def test_disabled_safety_rule_is_detected(rule: str) -> None:
 
 
 def test_mutation_that_only_raises_exception_counts_as_missed() -> None:
+    """A mutation disables a safeguard to prove that an invariant checker notices.
+
+    One that merely crashes the simulation proves nothing, so it must not count as detected.
+    """
     crashing = SafeguardMutation(
         rule="crash",
         apply=lambda: patch.object(NodeStateMachine, "_serve", side_effect=ZeroDivisionError),
@@ -261,9 +265,11 @@ def test_product_exception_is_reported_as_violation() -> None:
 
 @pytest.mark.long
 def test_shrunk_trace_shows_violation_and_no_extra_faults() -> None:
+    """Plant a bug in the master, find a random history that exposes it, and minimize it."""
     with MUTATIONS["E5 a master serves no longer than its lease"].apply():
         seed = next(seed for seed in range(50) if run_history(seed, PROFILES["mixed"]).violations)
         outcome = shrink_history(seed, PROFILES["mixed"], run_history)
+
     text = "\n".join(outcome.trace)
     assert "VIOLATION" in text
     # Each injected fault is traced as "FAULT <number> <kind> for <duration>".

@@ -27,6 +27,10 @@ def enter_key(window, key):
 
 @pytest.mark.parametrize("renews", [False, True])
 def test_license_window_installs_add_on_and_names_it_in_confirmation(subscriber, renews):
+    """The shop responds to KEY-X with a license for feature X. F is the main feature.
+
+    Entering the keys of two add-ons must leave all three features usable.
+    """
     subscriber.product = subscriber.make_product(renews=renews)
     subscriber.activate_key("KEY-F")
     app = subscriber.start_app()
@@ -36,7 +40,8 @@ def test_license_window_installs_add_on_and_names_it_in_confirmation(subscriber,
         assert page.state == PageKind.CONFIRMATION
         assert name in page.text
         assert page.facts == ()
-    # The licenses last 30 days, so all three keys must be renewed.
+
+    # The licenses last 30 days. If the product is a subscription, all three must get renewed.
     subscriber.advance(40 * DAY_S if renews else 0, step_s=20 * DAY_S)
     for name in ("F", "RENDER", "EXPORT"):
         checkout(name, **subscriber.local_license.arguments).checkin()

@@ -59,6 +59,7 @@ def test_unpaid_add_on_reminder_appears_daily_without_delaying_startup(subscribe
     assert app.is_licensed is True
     assert subscriber.reminder_times == []
 
+    # The reminder appears once the background renewal has been refused.
     subscriber.run_due_work()
     page = app.reminder_window.page
     assert page.icon == "warning"
@@ -68,6 +69,7 @@ def test_unpaid_add_on_reminder_appears_daily_without_delaying_startup(subscribe
     assert page.status == "The rest of Sketch will keep working."
     assert page.default == ButtonAction.RENEW
 
+    # It reappears only after a full day, and not after the add-on expires in the last step.
     for step_s, total_reminders in ((23 * HOUR_S, 1), (HOUR_S, 2), (5 * DAY_S, 3), (DAY_S, 3)):
         app.dismiss_reminder()
         subscriber.advance(step_s, step_s=step_s)
@@ -86,9 +88,15 @@ def test_add_on_reminder_waits_for_pending_renewal(subscriber, unpaid_add_on):
 def test_add_on_reminder_is_not_due_if_renewal_completes_during_check(
     subscriber, unpaid_add_on, monkeypatch
 ):
+    """The add-on is about to expire, but is renewed while the reminder logic inspects it.
+
+    A reminder would mean that the decision used the expiry date from before the renewal.
+    """
     unpaid_add_on.resume_payments()
     subscriber.jump_clock(26 * DAY_S)
     app = subscriber.start_app(run_due_work=False)
+
+    # Complete the pending renewal in the middle of the check.
     monkeypatch.setattr(
         BackgroundKeyRenewer, "should_delay_reminder", lambda _: subscriber.run_renewal_checks()
     )
@@ -110,6 +118,10 @@ def test_perpetual_add_on_license_suppresses_reminder_unless_older_version(
 
 @pytest.mark.parametrize("user_action", ["wait", "try again"])
 def test_purchase_page_shows_success_once_add_on_is_renewed(subscriber, unpaid_add_on, user_action):
+    """The user presses Renew in the reminder for a 30-day add-on, and then pays in the shop.
+
+    The page must notice the payment at its next poll, or when the user presses Retry.
+    """
     subscriber.jump_clock(26 * DAY_S)
     app = subscriber.start_app()
     app.press(ButtonAction.RENEW)
@@ -123,11 +135,16 @@ def test_purchase_page_shows_success_once_add_on_is_renewed(subscriber, unpaid_a
         subscriber.jump_clock(1)
         app.press(ButtonAction.RETRY)
     assert app.reminder_window.page.icon == "success"
+    # One request at startup, one poll before the payment, and the successful renewal.
     assert len(subscriber.shop_requests) == 3
 
 
 @pytest.mark.parametrize("days", [None, 60])
 def test_reminder_lists_both_add_ons_and_retry_sends_one_request(subscriber, days):
+    """Add-ons G and H share one key, and are about to expire while the shop is unreachable.
+
+    The main feature F needs no reminder: it lasts ``days`` days, or is perpetual for None.
+    """
     activate_features(subscriber, F=days, G=31, H=30)
     subscriber.fail_shop_requests(OSError())
     subscriber.jump_clock(26 * DAY_S)
@@ -148,8 +165,13 @@ def test_reminder_lists_both_add_ons_and_retry_sends_one_request(subscriber, day
 
 
 def test_license_window_reports_refusal_of_separate_add_on_key(subscriber, tmp_path, monkeypatch):
+    """Add-on G has its own key, whose renewal is declined long before a reminder is due.
+
+    Renew must be the default button, even though a license server offers the main feature F.
+    """
     write_site_servername(tmp_path, "1@127.0.0.1")
     monkeypatch.setattr(SeatCheckoutService, "query_site_feature", lambda _: True)
+    # F is perpetual, and G lasts 30 days.
     activate_features(subscriber, "PROGRAM", F=None)
     activate_features(subscriber, "MODULE", G=30)
     subscriber.fail_shop_requests(PAYMENT_DECLINED)
@@ -163,6 +185,10 @@ def test_license_window_reports_refusal_of_separate_add_on_key(subscriber, tmp_p
 
 
 def test_expiring_evaluation_add_on_does_not_make_subscription_look_unpaid(subscriber):
+    """Feature F is a paid subscription. Add-on G comes from an evaluation key that fails to renew.
+
+    G gets an expiry reminder, but the license window must still show the subscription as healthy.
+    """
     working_shop = activate_features(subscriber, F=30)
     activate_features(subscriber, "EVALUATION", F=14, G=14)
     subscriber.shop_handler = lambda key: "<html>" if key == "EVALUATION" else working_shop(key)
@@ -186,6 +212,7 @@ def test_expiring_evaluation_add_on_does_not_make_subscription_look_unpaid(subsc
 def test_main_license_reminder_lists_add_on_only_if_it_expires_earlier(
     subscriber, days, expected_rows
 ):
+    """Main feature F lasts 30 days, and add-on G ``days``. Each row of ``facts`` is a date."""
     activate_features(subscriber, F=30, G=days)
     subscriber.fail_shop_requests(OSError())
     subscriber.jump_clock(26 * DAY_S)
@@ -193,6 +220,7 @@ def test_main_license_reminder_lists_add_on_only_if_it_expires_earlier(
 
     assert page.heading == "Your license for Sketch expires in 5 days"
     assert len(page.facts) == expected_rows
+    # Paying would not help, because the shop is unreachable.
     assert ButtonAction.RENEW not in page.buttons
 
 
@@ -253,6 +281,10 @@ def test_trial_reminder_takes_priority_and_lists_expiring_add_on(subscriber):
 
 @pytest.mark.parametrize("case", ["higher version", "trial line", "far from its end"])
 def test_no_add_on_reminder_for_upgrade_trial_or_distant_expiry(subscriber, case):
+    """Besides the main feature F, the license has a line that must not cause an add-on reminder.
+
+    That line is an expiring newer version of F, an expiring trial, or an add-on with 30 days left.
+    """
     issue = subscriber.local_license.issue
     license_text = issue("F") + issue("F", version="2.0", days=3)
     if case == "trial line":
@@ -281,10 +313,12 @@ def test_add_on_renewal_does_not_close_license_entry_page(subscriber, unpaid_add
 
 @pytest.mark.usefixtures("unpaid_add_on")
 def test_open_reminder_does_not_reread_keys_on_every_step(subscriber, monkeypatch):
+    """A reminder for an unpaid add-on is open. It must read the stored keys only once per poll."""
     subscriber.jump_clock(26 * DAY_S)
     app = subscriber.start_app()
     reads = []
     monkeypatch.setattr(LicenseKeyService, "find_add_ons", lambda *_: reads.append(1) or ())
+    # Make the next poll due.
     subscriber.jump_clock(5)
 
     # Runs six steps of the event loop.

@@ -32,12 +32,15 @@ def test_renew_license_returns_true_only_if_license_file_changed(active_subscrib
     active_subscriber.jump_clock(DAY_S)
     assert active_subscriber.renew_license()
 
+    # The file does not change if the shop returns the same license, a web page or nothing.
     unchanged_license = active_subscriber.local_license.issue("F", days=30)
     for response in (unchanged_license, "<html>Log in</html>", None):
         active_subscriber.shop_handler = lambda _, response=response: response
         active_subscriber.jump_clock(DAY_S)
         assert not active_subscriber.renew_license()
     assert len(active_subscriber.shop_requests) == 4
+
+    # The reason for the last failure is stored with the key.
     assert (
         "activate returned NoneType"
         in read_keys(str(active_subscriber.local_license.path))["KEY-12345"].detail

@@ -12,7 +12,10 @@ from tests.support.simulated.subscribers import DAY_S
 
 @pytest.mark.parametrize("is_refunded", [True, False])
 def test_failed_deactivation_keeps_key_unless_it_was_refunded(active_subscriber, is_refunded):
-    """The shop deactivates NEW-KEY, but refuses to deactivate the older KEY-12345."""
+    """The shop deactivates NEW-KEY, but refuses to deactivate the older KEY-12345.
+
+    The older key and its license stay, unless the shop had already refused to renew it (a refund).
+    """
     working_shop = active_subscriber.shop_handler
     attempted_keys = []
     active_subscriber.fail_shop_requests(
@@ -32,6 +35,7 @@ def test_failed_deactivation_keeps_key_unless_it_was_refunded(active_subscriber,
     app = active_subscriber.start_app()
     page = deactivate_in_license_window(active_subscriber, app)
     assert attempted_keys == ["NEW-KEY", "KEY-12345"]
+    # Keys are secret, so the page must mask them.
     assert "KEY" not in str(page)
 
     if is_refunded:

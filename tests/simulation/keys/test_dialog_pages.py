@@ -18,6 +18,7 @@ from tests.support.simulated.subscribers import DAY_S, HOUR_S, MINUTE_S
 
 
 def test_purchase_page_is_replaced_when_renewal_succeeds(active_subscriber):
+    """After the user presses Renew and pays, the open window must show the active subscription."""
     working_shop = active_subscriber.shop_handler
     active_subscriber.fail_shop_requests(PAYMENT_DECLINED)
     active_subscriber.jump_clock(10 * DAY_S)
@@ -25,6 +26,8 @@ def test_purchase_page_is_replaced_when_renewal_succeeds(active_subscriber):
     with open_license_window(active_subscriber, app) as window:
         # The default button is Renew.
         window.press(settle_dialog(window).default)
+
+        # The payment goes through, and the next poll renews the license.
         active_subscriber.shop_handler = working_shop
         active_subscriber.jump_clock(MINUTE_S)
         settle_dialog(window)
@@ -62,6 +65,11 @@ def test_subscription_date_is_shown_only_as_offline_limit(subscriber):
 def test_license_window_warns_about_unpaid_subscription_and_offers_renew(
     active_subscriber, days, is_refused
 ):
+    """``days`` into a 30-day license, the shop refuses to renew it or returns it unextended.
+
+    The window shows the shop's reason if there is one, and otherwise suggests that a payment is
+    due.
+    """
     unchanged_license = active_subscriber.local_license.issue("F", days=30)
     active_subscriber.shop_handler = lambda _: unchanged_license
     if is_refused:
@@ -92,6 +100,8 @@ def test_lapsed_subscriber_on_trial_is_offered_renew_instead_of_buy(active_subsc
 def test_renew_is_not_default_button_if_site_has_floating_seats(
     active_subscriber, tmp_path, monkeypatch
 ):
+    """The subscription is unpaid, but the user could use a license server instead of paying."""
+    # Configure a server for the site, and pretend that it has the feature.
     write_site_servername(tmp_path, "1@127.0.0.1")
     monkeypatch.setattr(SeatCheckoutService, "query_site_feature", lambda _: True)
     active_subscriber.fail_shop_requests(PAYMENT_DECLINED)
@@ -169,6 +179,11 @@ def test_buy_button_opens_buy_url_even_if_renew_url_is_set(subscriber):
 def test_server_buttons_appear_only_if_product_offers_servers(
     subscriber, tmp_path, case, offers_servers
 ):
+    """A product that is sold without license servers must not offer one on any dialog page.
+
+    ``case`` selects the page: first start, no license file, an invalid SERVERNAME ("wrong name"), a
+    valid license, or an expired one ("ended").
+    """
     subscriber.product = subscriber.make_product(offers_servers=offers_servers, buy_url=None)
     if case in ("licensed", "ended"):
         subscriber.activate_key()
@@ -176,6 +191,7 @@ def test_server_buttons_appear_only_if_product_offers_servers(
         subscriber.jump_clock(40 * DAY_S if case == "ended" else 0)
     if case == "wrong name":
         write_site_servername(tmp_path, "a;b;c")
+
     if case == "licensed":
         page = start_and_read_license_window(subscriber)
     else:

@@ -60,20 +60,30 @@ def test_checkout_error_reports_latest_renewal_failure(
 
 
 def test_server_checkout_error_also_reports_renewal_failure(subscriber, server):
+    """The subscription for G has expired, and the license server gives no seat either.
+
+    The error must put the declined payment before the server's failure, so the user sees both.
+    """
     subscriber.shop_handler = lambda _: subscriber.local_license.issue("G", days=30)
     subscriber.activate_key()
     subscriber.jump_clock(40 * DAY_S)
     original_error = checkout_error(subscriber, "G", servers=server.servername)
+
     subscriber.fail_shop_requests(PAYMENT_DECLINED)
     subscriber.renew_license()
     error = checkout_error(subscriber, "G", servers=server.servername)
     assert error.user_message.endswith(f"{PAYMENT_DECLINED.message} {original_error.user_message}")
 
+    # The dialog shows the same error, and must not repeat the reason.
     page = subscriber.start_app("G", servers=server.servername).page
     assert (page.text + page.note).count(PAYMENT_DECLINED.message) == 1
 
 
 def test_checkout_error_reports_paid_key_instead_of_old_evaluation_key(active_subscriber):
+    """Both licenses expire, and each key fails to renew for a different reason.
+
+    The user needs the reason for the paid key, KEY-12345, which the fixture activated.
+    """
     active_subscriber.shop_handler = lambda _: active_subscriber.local_license.issue("F", days=3)
     active_subscriber.activate_key("EVALUATION")
 
@@ -94,7 +104,11 @@ def test_checkout_error_reports_paid_key_instead_of_old_evaluation_key(active_su
 def test_only_new_unlicensed_process_skips_backoff_after_outage(
     active_subscriber, days, failure, retries
 ):
-    """It may retry one minute after the last failure. The license expires after 30 days."""
+    """Restarting an unlicensed application retries an unreachable shop after only one minute.
+
+    The backoff still applies to a running process, after a refusal, and while the 30-day license is
+    valid. ``retries`` is whether the new process is expected to renew.
+    """
     working_shop = active_subscriber.shop_handler
     active_subscriber.fail_shop_requests(failure)
     active_subscriber.jump_clock(days * DAY_S)
@@ -119,7 +133,10 @@ def test_only_new_unlicensed_process_skips_backoff_after_outage(
 def test_unlicensed_process_waits_for_renewal_by_other_process(
     active_subscriber, monkeypatch, days, is_killed, expected
 ):
-    """If the other process is killed, this one takes over. A licensed process does not wait."""
+    """Another process has begun to renew the 30-day license, so this one must not also request it.
+
+    If the other process is killed, this one takes over. A licensed process does not wait.
+    """
     active_subscriber.jump_clock(days * DAY_S)
     other_keyring = api._open_keyring(
         active_subscriber.product, **active_subscriber.license_options
@@ -128,7 +145,8 @@ def test_unlicensed_process_waits_for_renewal_by_other_process(
     active_subscriber.jump_clock(20)
     polls = []
 
-    def wait_until(condition, limit_s):
+    def fake_wait_until(condition, limit_s):
+        """On each poll, let the other process finish, or let 10 s pass if it was killed."""
         while not condition() and len(polls) * 10 < limit_s:
             polls.append(active_subscriber.now)
             if is_killed:
@@ -136,7 +154,7 @@ def test_unlicensed_process_waits_for_renewal_by_other_process(
             else:
                 other_keyring._renew(claimed_key)
 
-    monkeypatch.setattr(api, "wait_until", wait_until)
+    monkeypatch.setattr(api, "wait_until", fake_wait_until)
     monkeypatch.setattr(api, "monotonic", lambda: active_subscriber.now)
     expected_result, expected_polls, expected_requests = expected
 

@@ -13,12 +13,14 @@ from tests.support.simulated.subscribers import DAY_S, HOUR_S, MINUTE_S
 
 
 def test_reminder_appears_when_refusal_arrives_after_startup(active_subscriber):
+    """The 30-day license is about to expire. Startup does not wait for the shop's response."""
     active_subscriber.fail_shop_requests(PAYMENT_DECLINED)
     active_subscriber.jump_clock(27 * DAY_S)
     app = active_subscriber.start_app(run_due_work=False)
     assert app.is_licensed is True
     assert active_subscriber.reminder_times == []
 
+    # The background renewal now runs, and is refused.
     active_subscriber.run_due_work()
     assert app.reminder_window.page.text == PAYMENT_DECLINED.message
     assert len(active_subscriber.reminder_times) == 1
@@ -50,15 +52,19 @@ def test_renewal_runs_before_reminder_after_waking_from_sleep(active_subscriber)
 
 
 def test_no_reminder_appears_while_renewal_thread_is_starting(active_subscriber, monkeypatch):
+    """The event loop runs after a renewal has become due, but before its thread has started.
+
+    The license is close to expiry then. A reminder would be a false alarm, since renewal succeeds.
+    """
     app = active_subscriber.start_app(run_due_work=False)
     start_check = renewer.BackgroundCall
     active_subscriber.run_renewal_checks()
 
-    def start_slowly(call):
+    def process_events_then_start(call):
         app.process_events()
         return start_check(call)
 
-    monkeypatch.setattr(renewer, "BackgroundCall", start_slowly)
+    monkeypatch.setattr(renewer, "BackgroundCall", process_events_then_start)
     active_subscriber.jump_clock(27 * DAY_S)
     active_subscriber.run_due_work()
 
@@ -88,10 +94,13 @@ def test_reminder_for_earlier_refusal_appears_at_next_start(active_subscriber):
 
 @pytest.mark.parametrize("remind_days", [pytest.param(7, marks=pytest.mark.long), 2, 0])
 def test_running_application_reminds_once_per_day_before_expiry(active_subscriber, remind_days):
+    """An unpaid 30-day license causes one reminder on each of its last ``remind_days`` days."""
     active_subscriber.product = active_subscriber.make_product(remind_days=remind_days)
     active_subscriber.fail_shop_requests(PAYMENT_DECLINED)
     active_subscriber.jump_clock((29 - remind_days) * DAY_S)
     app = active_subscriber.start_app()
+
+    # Stop an hour before the reminder period, at its start, and then daily until the expiry.
     for step in (DAY_S, 23 * HOUR_S, HOUR_S, *[DAY_S] * remind_days):
         active_subscriber.advance(step, step_s=step)
         app.dismiss_reminder()
@@ -106,14 +115,18 @@ def test_running_application_reminds_once_per_day_before_expiry(active_subscribe
 def test_reminder_closes_when_license_window_opens_or_application_exits(
     active_subscriber, monkeypatch
 ):
+    """An unpaid 30-day license is close to expiry, so the application starts with a reminder."""
     active_subscriber.fail_shop_requests(PAYMENT_DECLINED)
     active_subscriber.jump_clock(26 * DAY_S)
     app = active_subscriber.start_app()
+
+    # Pretend that the license window is open. The reminder closes, and no new one appears.
     monkeypatch.setattr(loop, "_open_dialogs", ["show_license"])
     active_subscriber.advance(DAY_S, step_s=DAY_S)
     assert app.reminder_window is None
     assert len(active_subscriber.reminder_times) == 1
 
+    # Once the window is closed, the reminder returns until the application exits.
     loop._open_dialogs.clear()
     active_subscriber.run_due_work()
     window = app.reminder_window

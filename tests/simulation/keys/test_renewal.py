@@ -48,6 +48,7 @@ def test_retry_due_between_periodic_checks_is_sent_on_time(active_subscriber):
 
 
 def test_late_failure_of_hung_request_does_not_override_newer_success(active_subscriber):
+    """A renewal request hangs for two minutes, and fails after a second request has succeeded."""
     working_shop = active_subscriber.shop_handler
 
     def renew_concurrently_then_fail(_key):
@@ -81,11 +82,17 @@ def test_unlicensed_start_tries_newest_keys_until_one_succeeds(active_subscriber
 
 @pytest.mark.parametrize("is_running", [False, True])
 def test_expired_subscription_is_restored_within_one_hour_of_payment(active_subscriber, is_running):
+    """A refused key is retried hourly once its 30-day license has expired.
+
+    ``is_running`` is whether the application was started before the expiry.
+    """
     working_shop = active_subscriber.shop_handler
     app = active_subscriber.start_app() if is_running else None
     active_subscriber.fail_shop_requests(PAYMENT_DECLINED)
     active_subscriber.advance(32 * DAY_S, step_s=32 * DAY_S)
     app = app or active_subscriber.start_app()
+
+    # The user pays just after the refusal.
     active_subscriber.shop_handler = working_shop
     active_subscriber.advance(50 * MINUTE_S, step_s=10 * MINUTE_S)
     assert not app.is_licensed
@@ -130,12 +137,15 @@ def test_applications_share_15_minutes_of_polling_after_renew_button(active_subs
 
 
 def test_add_on_subscription_is_renewed_when_main_license_is_perpetual(subscriber):
+    """One key covers the perpetual feature F and the 30-day add-on G. Starting F must renew G."""
     subscriber.shop_handler = lambda _: (
         subscriber.local_license.issue("F") + subscriber.local_license.issue("G", days=30)
     )
     subscriber.activate_key()
     subscriber.jump_clock(2 * DAY_S)
     subscriber.start_app("F")
+
+    # Without a renewal, G would have only 28 days left.
     assert installed_lines(subscriber) == [
         ("F", "1.0", "None"),
         ("G", "1.0", str(days_from_today(30))),
@@ -178,13 +188,15 @@ def test_refused_evaluation_key_is_dropped_without_affecting_paid_key(active_sub
         "F", days=14
     ) + active_subscriber.local_license.issue("G", days=14)
 
-    def shop(key):
+    def issue_evaluation_only_once(key):
         if key == "EVALUATION" and len(active_subscriber.shop_requests) > 1:
             raise ActivationRefused("The evaluation is over.")
         return evaluation_license if key == "EVALUATION" else working_shop(key)
 
-    active_subscriber.shop_handler = shop
+    active_subscriber.shop_handler = issue_evaluation_only_once
     active_subscriber.activate_key("EVALUATION")
+
+    # On days 10, 104 and 105, the fixture's paid key, KEY-12345, must renew normally.
     for days in (10, 94, 1):
         assert stored_keys(active_subscriber) == ["KEY-12345", "EVALUATION"]
         active_subscriber.jump_clock(days * DAY_S)
@@ -200,10 +212,10 @@ def test_successful_renewal_resets_90_day_limit_for_refused_key(active_subscribe
     working_shop = active_subscriber.shop_handler
     for days, error in (
         (40, PAYMENT_DECLINED),
-        (50, None),
-        (200, PAYMENT_DECLINED),
+        (50, None),  # a successful renewal
+        (200, PAYMENT_DECLINED),  # the 90 days start here
         (89, OSError()),
-        (0.5, PAYMENT_DECLINED),
+        (0.5, PAYMENT_DECLINED),  # half a day before the limit
     ):
         active_subscriber.jump_clock(days * DAY_S)
         active_subscriber.shop_handler = working_shop
@@ -211,17 +223,22 @@ def test_successful_renewal_resets_90_day_limit_for_refused_key(active_subscribe
             active_subscriber.fail_shop_requests(error)
         active_subscriber.renew_license()
         assert stored_keys(active_subscriber)
+
+    # The next refusal is past the limit.
     active_subscriber.jump_clock(DAY_S)
     active_subscriber.renew_license()
     assert stored_keys(active_subscriber) == []
 
 
 def test_key_for_trial_is_renewed_daily_then_hourly_after_expiry(subscriber):
+    """The shop responds to the key with a 14-day trial, which is renewed like any license."""
     trial = subscriber.local_license.write_trial("F", days=14).read_text()
     subscriber.local_license.path.unlink()
     subscriber.shop_handler = lambda _: trial
     subscriber.activate_key()
     subscriber.start_app().exit()
+
+    # Try after an hour (too early), after a day, after the expiry, and an hour after that.
     for days in (1 / 24, 1, 14, 1 / 24):
         subscriber.jump_clock(round(days * DAY_S))
         subscriber.renew_license()
@@ -250,6 +267,7 @@ def test_running_application_restores_lapsed_add_on_within_one_hour(subscriber):
 
 
 def test_key_is_renewed_only_by_products_that_activated_it(due_subscriber):
+    """Three products share a license file. The fixture activated the key in the first one."""
     products = [due_subscriber.product, replace(due_subscriber.product, name="Sketch Viewer")]
     due_subscriber.product = products[1]
     due_subscriber.activate_key()
@@ -257,6 +275,8 @@ def test_key_is_renewed_only_by_products_that_activated_it(due_subscriber):
         due_subscriber.product = product
         due_subscriber.jump_clock(DAY_S)
         assert due_subscriber.renew_license()
+
+    # The third product never activated the key, so it must not send the key to its shop.
     due_subscriber.jump_clock(DAY_S)
     due_subscriber.product = replace(due_subscriber.product, name="Another program")
 

@@ -36,6 +36,7 @@ def test_license_is_not_installed_if_key_is_deactivated_during_renewal(due_subsc
 def test_refused_key_is_retried_hourly_only_if_application_is_on_trial(
     due_subscriber, is_on_trial, expected_requests
 ):
+    """Falling back to a trial makes renewal urgent. With a valid license, the retry waits a day."""
     due_subscriber.fail_shop_requests(ActivationRefused("Your card was declined."))
     if is_on_trial:
         due_subscriber.local_license.write_trial("F", shipped=True, version="9.0")

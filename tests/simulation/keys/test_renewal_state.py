@@ -19,9 +19,12 @@ def count_shop_requests(subscriber, minutes):
 
 
 def test_polling_after_renew_button_continues_if_license_is_unchanged(subscriber):
+    """Pressing Renew starts polling the shop. An unextended license means no payment yet."""
     unchanged_license = subscriber.local_license.issue("F", days=30)
     subscriber.shop_handler = lambda _: unchanged_license
     subscriber.activate_key()
+
+    # Press Renew in the expiry reminders of days 25 and 27.
     for days in (25, 2):
         subscriber.jump_clock(days * DAY_S)
         subscriber.start_app().press(ButtonAction.RENEW)

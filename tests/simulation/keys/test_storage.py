@@ -62,9 +62,11 @@ def test_key_metadata_file_is_private_and_deleted_on_deactivation(active_subscri
 def test_refused_key_is_dropped_despite_missing_or_corrupt_metadata(
     active_subscriber, tmp_path, content
 ):
+    """A key is dropped after 90 days of refusals, even if its metadata file is lost in between."""
     active_subscriber.fail_shop_requests(PAYMENT_DECLINED)
     active_subscriber.jump_clock(40 * DAY_S)
     active_subscriber.renew_license()
+
     [metadata_path] = tmp_path.rglob("keys/*.notes")
     if content is None:
         metadata_path.unlink()
@@ -78,6 +80,10 @@ def test_refused_key_is_dropped_despite_missing_or_corrupt_metadata(
 
 
 def test_renewal_by_older_release_resets_backoff_and_refusal_period(active_subscriber, tmp_path):
+    """An older palclient that shares the key file renews the key after months of failures.
+
+    This release must then disregard the failures that its own metadata file still lists.
+    """
     for error in (PAYMENT_DECLINED, *[OSError()] * 4):
         active_subscriber.fail_shop_requests(error)
         active_subscriber.jump_clock(40 * DAY_S)
@@ -86,11 +92,15 @@ def test_renewal_by_older_release_resets_backoff_and_refusal_period(active_subsc
     # An older release records its success in the key file, but not in the metadata file.
     [path] = tmp_path.rglob("keys/*.json")
     path.write_text(path.read_text().replace('"unreachable"', '"accepted"'))
+
+    # Two new failures follow.
     active_subscriber.jump_clock(DAY_S)
     active_subscriber.renew_license()
     active_subscriber.fail_shop_requests(PAYMENT_DECLINED)
     active_subscriber.jump_clock(MINUTE_S)
     active_subscriber.renew_license()
+
+    # The backoff restarted at one minute, and the key was not dropped for 90 days of refusals.
     assert request_intervals(active_subscriber)[-1] == MINUTE_S
     assert stored_keys(active_subscriber) == ["KEY-12345"]
 
@@ -139,6 +149,10 @@ def test_deleted_license_is_restored_if_key_file_is_unwritable(due_subscriber, m
 
 
 def test_expired_add_on_is_renewed_if_key_file_is_unwritable(subscriber, monkeypatch):
+    """With an unwritable key file, renewal is put off until a license is about to expire.
+
+    The lapsed add-on G must count as such a license, although the main feature F is perpetual.
+    """
     issue = subscriber.local_license.issue
     subscriber.shop_handler = lambda _key: issue("F") + issue("G", days=3)
     subscriber.activate_key()

@@ -34,6 +34,7 @@ class SubscriptionSimulation:
     """A user and a web shop, with random outages and failed payments. Times are Unix timestamps."""
 
     def __init__(self, subscriber, monkeypatch, seed, days):
+        """Derive a product, a user's habits, and ``days`` days of shop failures from the seed."""
         self.subscriber = subscriber
         self.random = Random(seed)
         self.ends_at = START_S + days * DAY_S
@@ -50,6 +51,8 @@ class SubscriptionSimulation:
         subscriber.shop_handler = self._handle_shop_request
         self.key = "KEY-0"
         self.refunded_keys = set()
+
+        # Schedule the unpaid bills, the shop's outages, and two times when the user enters a key.
         self.unpaid_periods = [
             self._random_period(2, 1.5 * self.term_days) for _ in range(days // 150 + 1)
         ]
@@ -60,18 +63,22 @@ class SubscriptionSimulation:
         self.key_changes = sorted(
             (self._random_period(0, 0)[0], kind) for kind in ("refund", "evaluation") * 2
         )[::2]
+
         self.offline_until = 0.0
         self.paid_at = 0.0
         # All three are indexed by license key.
         self.expiry_times = defaultdict(float)
         self.last_requests = {}
         self.consecutive_failures = Counter()
+
         self.renew_pressed_at = -inf
         self.is_user_request = False
         self.run_periods = []
         self.event_counts = Counter()
         self.checked_expiry = 0.0
         self.early_requests = []
+
+        # Mark renewals that the user triggers, which are exempt from the rate limits.
         renew_now = Keyring.renew_now
         monkeypatch.setattr(
             Keyring, "renew_now", lambda keyring: self._call_as_user(renew_now, keyring)
@@ -97,6 +104,7 @@ class SubscriptionSimulation:
         now = self.subscriber.now
         local_license = self.subscriber.local_license
         self._check_request_interval(key)
+
         outage_kind = next((kind for start, end, kind in self.outages if start <= now < end), "")
         if now < self.offline_until or outage_kind == "down":
             self._record_request(key, "failure")
@@ -106,6 +114,8 @@ class SubscriptionSimulation:
             return "<html>Log in to the Wi-Fi</html>"
         if outage_kind == "slow":
             self.subscriber.jump_clock(self.random.randint(1, 25))
+
+        # Refuse an unpaid or refunded key, and an evaluation key that was already used.
         is_unpaid = key == self.key and any(
             start <= now < end for start, end in self.unpaid_periods
         )
@@ -116,6 +126,8 @@ class SubscriptionSimulation:
         ):
             self._record_request(key, "refusal")
             raise ActivationRefused("Not paid.")
+
+        # Issue the license. The add-on G comes with a perpetual license for the application, F.
         self._record_request(key, "license", requested_at=now)
         days = self.term_days // 2 if key == "EVALUATION" else self.term_days
         self.expiry_times[key] = end_of_day(self.subscriber.now) + days * DAY_S
@@ -141,6 +153,9 @@ class SubscriptionSimulation:
         requested_at, outcome = self.last_requests[key]
         remaining_s = self.expiry_times[key] - now
         is_urgent = remaining_s <= (self.remind_days or 7) * DAY_S
+
+        # The minimum interval depends on the last outcome. Failures back off exponentially, less up
+        # to 10% of jitter.
         backoff_s = min(
             MINUTE_S * 2 ** min(self.consecutive_failures[key] - 1, 20),
             HOUR_S * (1 if is_urgent else 4),
@@ -152,8 +167,10 @@ class SubscriptionSimulation:
         }[outcome]
         if remaining_s <= 0:
             min_interval_s = min(min_interval_s, HOUR_S)
+        # After the user presses Renew, the client polls every minute for 15 minutes.
         if requested_at < self.renew_pressed_at + 15 * MINUTE_S:
             min_interval_s = MINUTE_S
+
         # The client would catch an AssertionError as a failure of the shop.
         if now - requested_at < min_interval_s - 0.01:
             self.early_requests.append(
@@ -168,6 +185,8 @@ class SubscriptionSimulation:
         rng = self.random
         self._try_activate(self.key)
         while subscriber.now < self.ends_at:
+            # Choose how long the application is closed, and how long it then runs. The shortest
+            # run, 130 s, is just long enough to require a reminder.
             away_days, duration_s = {
                 "daily": (rng.uniform(0.5, 3), rng.choice((130, HOUR_S, 8 * HOUR_S))),
                 "monthly": (
@@ -178,6 +197,8 @@ class SubscriptionSimulation:
                 "always open": (0.01, 2 * self.term_days * DAY_S),
             }[self.usage_pattern]
             subscriber.jump_clock(round(away_days * DAY_S))
+
+            # The network may come up only some time after the application starts.
             self.offline_until = subscriber.now + rng.choice((0, 0, 20, 10 * MINUTE_S))
             if self.usage_pattern == "offline" and rng.random() < 0.8:
                 self.offline_until = subscriber.now + DAY_S
@@ -218,7 +239,11 @@ class SubscriptionSimulation:
         subscriber.exit_apps()
 
     def _next_step_time(self, started_at):
-        """Return the time of the next change or, shortly after one, of the next renewal."""
+        """Return the next time to simulate, skipping the periods in which nothing changes.
+
+        Changes include outages, unpaid bills and expiries. Shortly after one, the simulation also
+        stops at each scheduled renewal.
+        """
         now = self.subscriber.now
         failure_periods = [*self.unpaid_periods, *self.outages]
         # The worst time for a request is just before an outage ends.
@@ -227,8 +252,10 @@ class SubscriptionSimulation:
         next_change = min((at for at in changes if at > now), default=inf)
         if not any(at <= now < at + DETAILED_PERIOD_S for at in changes):
             return next_change
+
         keyrings = [app.dialog.keys.keyring for app in self.subscriber.apps]
         if not keyrings:
+            # No application is running, so compute the schedule from the stored keys.
             local_license = self.subscriber.local_license
             publisher_keys = tuple(map(bytes.fromhex, local_license.publisher_keys))
             keyring = Keyring(self.subscriber.product, str(local_license.path), publisher_keys)
@@ -250,9 +277,11 @@ class SubscriptionSimulation:
             if self.expiry_times.get(key) or self._try_activate(key):
                 self.event_counts[self.key_changes.pop(0)[1]] += 1
                 if key != "EVALUATION":
+                    # The user has bought a new key, and the old one is refunded.
                     self.refunded_keys.add(self.key)
                     self.key = key
                     self.paid_at = now
+
         for app in self.subscriber.apps:
             page = app.reminder_window.page if app.reminder_window else app.page
             if page and page.default is ButtonAction.RENEW and self.random.random() < 0.1:
@@ -264,6 +293,7 @@ class SubscriptionSimulation:
                 ]
                 app.press(ButtonAction.RENEW)
                 self.event_counts["pressed"] += 1
+                # Without a license, the user leaves the startup dialog open until the renewal.
                 if app.reminder_window is None and app.dialog._observer.lease is None:
                     continue
                 app.press(ButtonAction.CLOSE)

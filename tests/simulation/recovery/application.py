@@ -130,9 +130,13 @@ class ClientApplicationDriver:
             client = (
                 CLIENT_CLASSES[kind](holder=holder, **arguments) if kind in CLIENT_CLASSES else None
             )
+
+            # Record whether the client may have seen TLS settings, since it then refuses plain
+            # HTTP.
             if client is not None and _has_tls(arguments):
                 self.backend.tls_users.add(holder.user)
-            # With LICENSE_SITE_SETTINGS, a file of lower rank may bring TLS later.
+            # Any INI file can enable TLS through LICENSE_SITE_SETTINGS. The handle stores that as
+            # -1.
             had_tls = any(b"CAFILE" in path.read_bytes() for path in self._existing_ini_files())
             self.handles[client_spec] = ClientHandle(
                 client_spec, arguments, client, -1 if had_tls else self.site.tls_writes
@@ -263,8 +267,11 @@ class ClientApplicationDriver:
         rng = Random(seed)
         backend.advance(max(0.0, self.site.network_fault_until - backend.now))
         self._stable_since = backend.now
+
+        # Open dialogs and lost leases must recover without any call from the application.
         self._check_dialogs()
         self._check_by_deadline(self._check_leases)
+        # Leases on a trial take longer to get a seat, so only half of the seeds wait for them.
         if (
             backend.waits_for_trials
             and seed % 2
@@ -273,6 +280,8 @@ class ClientApplicationDriver:
             self._check_by_deadline(
                 partial(self._check_leases, with_trials=True), RECOVERY_TIME_S + TRIAL_RETRY_S
             )
+
+        # Explicit calls must work too. Without a client object, only the two checkouts apply.
         checks = [
             partial(self._check_call, handle, name)
             for handle in self.handles.values()
@@ -283,6 +292,7 @@ class ClientApplicationDriver:
         # Sampling leaves some leases untouched, so the final checks also cover automatic recovery.
         for check in rng.sample(checks, min(len(checks), 8)):
             self._check_by_deadline(partial(self._check_with_rollback_retry, check))
+
         self._stable_since = backend.now
         self._fresh_results.clear()
         # An unused seat is abandoned within the recovery time, and expires one TTL later.
@@ -313,7 +323,10 @@ class ClientApplicationDriver:
             check()
 
     def _call_fresh_client(self, handle, name):
-        """Return the cached result of the same call by a new client with the same arguments."""
+        """Return the result of the named call on a new client, as the baseline for a running one.
+
+        Results are cached, except for returning a borrowed seat, which changes state.
+        """
         key = (frozenset(handle.arguments), name)
         if name == "return" or key not in self._fresh_results:
             with Client(holder=Holder(user="new", host="pc"), **handle.arguments) as client:
@@ -322,6 +335,7 @@ class ClientApplicationDriver:
                 result = self._call(fresh_handle, name, timeout_s)
                 self._fresh_results[key] = result
                 if name == "borrow" and result.outcome:
+                    # Undo the borrow, so that it does not affect the running client.
                     self._call(fresh_handle, "return", timeout_s)
         return self._fresh_results[key]
 
@@ -379,6 +393,7 @@ class ClientApplicationDriver:
     def _check_call(self, handle, name):
         """Check that a call succeeds on a running client if it succeeds on a new one."""
         kind = handle.client_spec.split()[0]
+        # A long-lived client that has used TLS is right to refuse plain HTTP.
         if kind not in {"checkout", "acheckout"} and self._may_refuse_tls_downgrade(handle):
             return
         feature = "M" if name == "add-on" else "F"
@@ -387,13 +402,17 @@ class ClientApplicationDriver:
             for held in self.held_leases
         ):
             return  # The call may share that lease, which has its own check.
+
         if self._call_fresh_client(handle, name).outcome:
             running_result = self._call(handle, name, self.backend.timeout_s)
             if running_result.outcome < CallOutcome.SUCCESS:
+                # The new client's cached result may be stale, so repeat its call before comparing.
                 self._fresh_results.clear()
                 self._require_no_worse(
                     name, handle, running_result, self._call_fresh_client(handle, name)
                 )
+
+        # Returning the borrowed seat must work as well.
         if name == "borrow":
             running_result = self._call(handle, "return", self.backend.step_timeout_s)
             if running_result.outcome is CallOutcome.FAILURE:

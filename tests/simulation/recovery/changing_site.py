@@ -108,6 +108,10 @@ class ReconfigurableDeployment:
     """
 
     def __init__(self, backend, directory, patch):
+        """Create a customer site with stopped servers, private DNS and no INI files yet.
+
+        The "foreign" server belongs to another publisher.
+        """
         self.backend = backend
         self.directory = directory
         self.publisher = PublisherKey.generate()
@@ -120,6 +124,8 @@ class ReconfigurableDeployment:
             )
             for key in (*SERVERS, "foreign")
         }
+
+        # The network.
         self.dns = {machine.name: machine.address for machine in self.machines.values()}
         self.dns |= {f"proxy{index}.{DOMAIN}": address for index, address in enumerate(PROXIES)}
         self.listeners = {}
@@ -130,6 +136,8 @@ class ReconfigurableDeployment:
         self.network_fault_until = 0.0
         self.tls_writes = 0
         self.was_rolled_back = False
+
+        # The clients' files. "named" is the INI file that clients pass as ``ini=``.
         self.paths = {
             "named": directory / "named" / "client.ini",
             "app": directory / "app" / "palclient.ini",
@@ -143,6 +151,7 @@ class ReconfigurableDeployment:
         self._ini_targets = {}
         self._counter = count(1)
         self._dead_names = []
+
         self._patch_directories_and_dns(patch)
         backend.attach(self)
         self.trust_ca("a")
@@ -178,9 +187,10 @@ class ReconfigurableDeployment:
     # --- Client files ---
 
     def redirect(self, rank, server):
-        """Start a server, and write it to the INI file of this rank and to the ``ini=`` file.
+        """Start a server, and point the clients to it in two INI files.
 
-        The rank "top" means the file that is currently in effect.
+        One is the file that clients pass as ``ini=``. ``rank`` selects the other: "app", "user",
+        "site", "top" (the one in effect), or "referring" (the user's, inheriting site settings).
         """
         if not self.machines[server].is_running:
             self.start(server)
@@ -453,12 +463,16 @@ class ReconfigurableDeployment:
         self.point_dns(server, server)
         if machine.authority:
             self.trust_ca(machine.authority)
+
+        # Find the first valid INI file in the search order, deleting broken ones that hide it.
         for location in ("app", "user", "site"):
             if location in self._ini_targets:
                 break
             if self.paths[location].exists():
                 self.break_ini(location, "deleted")
         self._update_ini_files()
+
+        # That file and the ``ini=`` file must name this server, without inheriting site settings.
         if self._ini_targets.get(location) != (server, False) or self._ini_targets.get("named") != (
             server,
             False,

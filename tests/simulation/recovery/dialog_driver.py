@@ -18,10 +18,12 @@ class DialogDriver:
     """Runs the dialog without threads, so it cannot queue. ``lease`` is set once it closes."""
 
     def __init__(self, backend, patch, handle):
+        """Open a license dialog for feature F that runs on the simulated clock, without threads."""
         patch(background, "BackgroundCall", InlineBackgroundCall)
         for module in (checkout, background, lease_observer, settings_monitor, dialog_controller):
             patch(module, "monotonic", lambda: backend.now)
         patch(dialog_controller, "QUIET_S", 0.0)
+
         self.handle = handle
         self.lease = None
         self.page = None
@@ -38,6 +40,8 @@ class DialogDriver:
                 self.page = self._dialog.advance()
                 if self._dialog.is_done:
                     self.lease = self._dialog.take_lease()
+
+        # On a new error, remember the settings, so that `retry_refusal` can tell if they changed.
         if self._error is not self._dialog._checkout.error:
             self._error = self._dialog._checkout.error
             self._refused_settings = self._read_settings()

@@ -14,10 +14,15 @@ OPTIONS_REQUIRING_KEYS = {"trial", "local"}
 
 
 def generate_history(seed):
-    """Return a seed's steps: set up a site, start clients, change the site, and check recovery."""
+    """Return a random scenario in which the site changes under a running application.
+
+    Each step is a tuple of a method name of the site or the application, and its arguments.
+    """
     generator = RandomScenarioGenerator(Random(seed))
     rng = generator.rng
     steps = []
+
+    # Set up the site on server 0, sometimes with TLS or another license.
     if rng.random() < 0.4:
         steps += [("set_certificate", server, "a", True) for server in SERVERS]
     license_name = rng.choice(list(LICENSES))
@@ -27,15 +32,21 @@ def generate_history(seed):
         ("redirect", "site", 0),
         *generator.repeat(rng.choice([0, 0, 0, 1, 2]), generator.site_change_steps),
     ]
+
+    # Start the clients.
     steps += [("call", client, "checkout") for client in generator.clients if rng.random() < 0.9]
     steps += [generator.hold_lease_step() for _ in range(rng.randrange(5))]
+
+    # Change the site while the application is in use.
     for _ in range(rng.choice([1, 1, 2, 2, 3, 5])):
-        # Uses no random number, so that the regression seeds keep their histories.
+        # One seed in seven adds rollbacks. A random choice would alter the regression seeds.
         steps += generator.rollback_steps() if seed % 7 == 4 else []
         steps += (
             generator.repeat(rng.randrange(3), generator.application_steps)
             + generator.site_change_steps()
         )
+
+    # Usually repair the site, and then check that the application has recovered.
     if rng.random() < 0.7:
         steps += [
             *generator.repeat(rng.randrange(2), generator.application_steps),
@@ -48,18 +59,24 @@ def generate_history(seed):
 
 
 def generate_dialog_history(seed):
-    """Return a history in which a fault keeps the license dialog open while the site changes."""
+    """Return a scenario in which a fault keeps the license dialog open while the site changes.
+
+    Each step is a tuple of a method name of the site or the application, and its arguments.
+    """
     generator = RandomScenarioGenerator(Random(seed))
     choice = generator.rng.choice
+
+    # Break either the clients' INI files or their server, number 0.
     ini_faults = [
         ("break_ini", rank, choice(["deleted", "empty", "invalid"])) for rank in ("top", "named")
     ]
     server_faults = [
         ("stop", 0),
         ("set_license", 0, "expired"),
-        ("require_access_key", 0, 1, False),
+        ("require_access_key", 0, 1, False),  # the clients are not given the key
     ]
     steps = [("redirect", "site", 0), *choice([ini_faults, [choice(server_faults)]])]
+
     for client in generator.clients:
         # A trial would close the dialog immediately.
         options = [option for option in client.split()[1:] if option != "trial"]
@@ -125,7 +142,10 @@ class RandomScenarioGenerator:
         ]
 
     def site_change_steps(self):
-        """Return the steps of one random change to the servers, settings or network."""
+        """Return the steps of one random change to the servers, settings or network.
+
+        Each step is a method name and its arguments. Repeating a choice makes it more likely.
+        """
         choice = self.rng.choice
         current = self.server
         other = choice([index for index in SERVERS if index != current])
@@ -141,11 +161,14 @@ class RandomScenarioGenerator:
             ("redirect", choice(["top", "top", *INI_RANKS]), other),
             *retire_old,
         ]
+
         changes = [
+            # The clients are moved to another server, through an INI file or through DNS.
             redirect,
             redirect,
             redirect,
             [("start", other), ("point_dns", current, other), *retire_old],
+            # A server's name or address leads somewhere else, permanently or for a while.
             [
                 ("point_dns", server, choice([service, service, "foreign", "nowhere"])),
                 *self.application_steps(),
@@ -161,6 +184,7 @@ class RandomScenarioGenerator:
                 *self.application_steps(),
                 ("start", server),
             ],
+            # A server moves to a new address.
             [("relocate", server, update_clients)],
             [("relocate", current, True)],
             # The user configures another server, and then removes that setting.
@@ -177,13 +201,16 @@ class RandomScenarioGenerator:
                     choice(["deleted", "empty", "invalid"]),
                 )
             ],
+            # A server's state or license changes.
             [(choice(["stop", "start", "lose_state"]), server)],
             [("set_license", server, choice(list(LICENSES)))],
+            # The connection settings change. "a" and "b" are certificate authorities.
             [("set_certificate", current, "b", update_clients)],
             [("set_certificate", server, choice(["a", "b", None]), update_clients)],
             [("trust_ca", choice(["a", "b", None]))],
             [("require_access_key", server, choice([1, 2, None]), update_clients)],
             [("set_proxy", choice([0, 1, None]), update_clients)],
+            # The client's computer gets a license file, loses its network, or is suspended.
             [("install_local_license", choice(["valid", "valid", "expired", None]))],
             [
                 (

@@ -69,15 +69,18 @@ class SimulatedServerBackend(ClientSimulation):
     def _replace_transport(self, patch):
         """Keep the real transport, but simulate its worker threads and TCP connections."""
 
-        def submit(exchange, fetch):
+        def queue_request(exchange, fetch):
+            """Schedule a request for delivery, as urgent if a background flow sent it."""
             context = copy_context()
             context.run(is_urgent.set, self._is_in_background)
             self.requests_in_flight.append((self.now + LATENCY_S, exchange, fetch, context))
 
-        async def call(flow, transport, *_):
+        async def run_flow_inline(flow, transport, *_):
             return self.run_flow(flow, transport)
 
-        internals.replace_threads(patch, now=lambda: self.now, submit=submit, run_on_loop=call)
+        internals.replace_threads(
+            patch, now=lambda: self.now, submit=queue_request, run_on_loop=run_flow_inline
+        )
         patch(httpcore.SyncBackend, "connect_tcp", lambda _, host, *__: SimulatedStream(self, host))
 
     def run_flow(self, flow, *rest):
@@ -210,9 +213,12 @@ class _PeerSocket(socket.socket):
         return self.peer
 
 
-@lru_cache(maxsize=16)
+@lru_cache(maxsize=16)  # caches only successes; a failure raises each time
 def _handshake(client_context, hostname, authority):
-    """Run a TLS handshake in memory. Only a success is cached; a failure raises each time."""
+    """Run a TLS handshake in memory, and raise if the client rejects it.
+
+    ``authority`` names the CA of the server's certificate. None means a plain HTTP server.
+    """
     to_client = ssl.MemoryBIO()
     to_server = ssl.MemoryBIO()
     client = client_context.wrap_bio(to_client, to_server, server_hostname=hostname)

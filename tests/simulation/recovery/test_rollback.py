@@ -26,6 +26,10 @@ def seats_in_use(app):
 
 @sync_and_async
 def test_lease_reclaims_seat_after_each_rollback(app, client_spec):
+    """Reverting the server to a snapshot makes it forget the seat, and lowers its election term.
+
+    The client must accept the lower term, instead of ignoring the server as a stale master.
+    """
     site = app.site
     lease = app.hold_lease(client_spec, "F")
     for _ in range(2):
@@ -43,6 +47,10 @@ def test_lease_reclaims_seat_after_each_rollback(app, client_spec):
 @sync_and_async
 @pytest.mark.parametrize("call", ["checkout", "usage", "borrow"])
 def test_idle_client_succeeds_on_second_call_after_rollback(app, client_spec, call):
+    """Reverting the server to a snapshot lowers its election term, so it looks like a stale master.
+
+    The client rejects its first response, but accepts the lower term ten seconds later.
+    """
     assert app.call(client_spec, "checkout").outcome is CallOutcome.SUCCESS
 
     app.site.roll_back(server=0)
@@ -52,11 +60,12 @@ def test_idle_client_succeeds_on_second_call_after_rollback(app, client_spec, ca
     assert app.call(client_spec, call).outcome is CallOutcome.SUCCESS
 
     app.site.wait(5)
-    # The failed call has leaked no seat.
+    # The failed call has leaked no seat. Only a successful borrow still holds one.
     assert seats_in_use(app) == (call == "borrow")
 
 
 def test_borrowed_seat_stays_valid_and_can_be_returned_after_rollback(app):
+    """The server reverts to a snapshot from before a borrow and an ordinary checkout."""
     borrowed_lease = app.hold_lease("sync keys", "F")
     borrowed_lease.borrow(for_s=3600)
     other_lease = app.hold_lease("sync keys", "M")
@@ -66,6 +75,7 @@ def test_borrowed_seat_stays_valid_and_can_be_returned_after_rollback(app):
     assert borrowed_lease.valid
     assert borrowed_lease.is_borrowed
 
+    # Returning the borrowed seat turns it back into an ordinary lease.
     borrowed_lease.return_borrowed()
     app.site.wait(RECOVERY_TIME_S)
     assert borrowed_lease.valid

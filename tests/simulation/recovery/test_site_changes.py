@@ -58,6 +58,10 @@ def test_checkout_recovers_after_dns_pointed_to_other_publishers_server(app, sit
 
 @pytest.mark.parametrize("proxy", [None, 0])
 def test_checkout_follows_dns_change_while_old_server_keeps_denying(app, site, proxy):
+    """The old server stays reachable over TLS, directly or by proxy, but its license has expired.
+
+    The client must resolve the name again, although its connection never fails.
+    """
     site.set_certificate(server=0, authority="a", update_clients=True)
     site.set_certificate(server=1, authority="a", update_clients=True)
     site.set_proxy(proxy, update_clients=True)
@@ -84,6 +88,7 @@ def test_redirect_loses_only_add_on_missing_from_new_server(app, site):
 
 
 def test_lease_frees_seat_of_removed_feature_and_recovers_when_it_returns(app, site):
+    """The add-on M is removed from the server's license while in use, and later restored."""
     lease = app.hold_lease("sync keys", "M")
     site.set_license(server=0, license_name="no add-on")
     site.wait(site.backend.ttl_s + 10)
@@ -131,10 +136,15 @@ def test_lost_lease_recovers_after_ca_file_is_updated(app, site, reacquire):
 
 @pytest.mark.parametrize("client_spec", ["sync", "checkout keys"])
 def test_lost_lease_gets_last_seat_of_server_that_replaced_its_triad(app, site, client_spec):
+    """The lease's triad goes down, and its host name moves to a new server with a single seat.
+
+    Recovery fails if one of the client's own attempts leaves that seat occupied.
+    """
     site.add_unreachable_triad_members()
     lease = app.hold_lease(client_spec, "F")
     site.stop(server=0)
     site.wait(site.backend.ttl_s + 1)
+
     site.set_license(server=1, license_name="one seat")
     site.start(server=1)
     site.point_dns(server=0, target=1)
@@ -145,6 +155,10 @@ def test_lost_lease_gets_last_seat_of_server_that_replaced_its_triad(app, site, 
 
 
 def test_unconfirmed_borrow_does_not_block_only_seat_of_replacement_server(app, site):
+    """The response to a borrow request is lost, and then DNS moves to a new server with one seat.
+
+    The client's attempts to undo the borrow must not keep its lease from getting that seat.
+    """
     site.add_unreachable_triad_members()
     lease = app.hold_lease("sync", "F")
     site.set_license(server=1, license_name="one seat")
@@ -161,13 +175,17 @@ def test_unconfirmed_borrow_does_not_block_only_seat_of_replacement_server(app, 
 
 
 def test_refresh_returns_to_original_server_after_dns_change_is_reverted(app, site):
+    """A lease from server 0 must be refreshable there after its client has used server 1."""
     site.add_unreachable_triad_members()
     lease = app.hold_lease("sync", "F")
+
+    # Move the host name to server 1, and let the client discover that with a new checkout.
     site.start(server=1)
     site.point_dns(server=0, target=1)
     site.stop(server=0)
     assert call_succeeds(app, "sync")
 
+    # Restart server 0, and point the host name back to it.
     site.repair(server=0)
     site.wait(RECOVERY_TIME_S)
     lease.refresh(timeout=3)

@@ -223,11 +223,15 @@ def assert_safe_and_live(cluster):
     If there are several, each must have detected those that were in its earlier licenses.
     """
     masters = cluster.settle()
+
+    # Safety: a master must know of any former peer that is also granting seats.
     for master, other in permutations(masters, 2) if not cluster.probes_blocked else ():
         if other.name in master.history.former:
             assert other.name in [
                 competitor.node for competitor in master.gate.previous_servers.competing
             ]
+
+    # Liveness: a standalone server can be master, and so can a triad with a quorum.
     candidates = [
         server
         for server in cluster.running
@@ -284,6 +288,10 @@ def assert_retired_machines_do_not_take_over(cluster, master):
 
 @pytest.mark.parametrize("procedure", PROCEDURES)
 def test_membership_change_leaves_one_master_in_any_step_order(procedure):
+    """An administrator changes the set of licensed servers, doing the steps in any order.
+
+    Exactly one master must result, and restarting the retired machines must not displace it.
+    """
     initial_hosts, steps = PROCEDURES[procedure]
     for order in sorted({*permutations(steps.split())}):
         cluster = SimulatedCluster(initial_hosts)
@@ -298,7 +306,11 @@ def test_membership_change_leaves_one_master_in_any_step_order(procedure):
 
 @pytest.mark.parametrize("procedure", ["shrink", "split", "move", "replace the primary"])
 def test_master_remains_if_servers_discover_each_other_late(procedure):
-    """Status probes fail for the first steps of the procedure, and work from then on."""
+    """An administrator changes the set of licensed servers while they cannot probe each other.
+
+    Whatever the order of the steps, and whenever probes resume, the servers must not all stand
+    down.
+    """
     initial_hosts, steps = PROCEDURES[procedure]
     for order in sorted({*permutations(steps.split())}):
         for healed_after in range(len(order)):
@@ -316,6 +328,7 @@ def test_master_remains_if_servers_discover_each_other_late(procedure):
 @pytest.mark.parametrize("standalone", "abc")
 def test_standalone_server_stays_master_when_former_peers_restart(standalone):
     """One server of the triad a, b, c gets a standalone license, and the other two come back."""
+    # Each step restarts a host with a license: "a=a" is standalone, and "b=abc" is for the triad.
     steps = [f"{host}={host if host == standalone else 'abc'}" for host in "abc"]
     for order in permutations(steps):
         cluster = SimulatedCluster("abc")
@@ -326,6 +339,7 @@ def test_standalone_server_stays_master_when_former_peers_restart(standalone):
             apply_step(cluster, step)
             assert cluster.elected is None
             assert assert_safe_and_live(cluster) == [cluster.machines[standalone]]
+
         # The other two take over once it stops, and keep serving when it returns.
         cluster.stop(standalone)
         assert assert_safe_and_live(cluster) == [cluster.elected]

@@ -74,19 +74,22 @@ def list_required_seats(checkouts, borrow_ids, is_shared):
 def count_unseated(lines, required_seats):
     """Assign the required seats to license lines in every way, and return the fewest left over.
 
-    Overlapping orders together provide only as many seats as the largest of them.
+    INCREMENT lines add up. FEATURE lines (``is_order``) overlap, so together they provide only as
+    many seats as the largest of them.
     """
 
     @cache
-    def search(index, free_by_line, order_capacity):
+    def min_unseated(index, free_by_line, order_capacity):
         """Return the fewest required seats, from ``index`` on, that fit on no license line.
 
-        ``order_capacity`` is what remains of the limit that the overlapping orders share.
+        FEATURE lines (``is_order``) also share one limit, of which ``order_capacity`` seats remain.
         """
         if index == len(required_seats):
             return 0
         version, is_borrowed = required_seats[index]
-        outcomes = [1 + search(index + 1, free_by_line, order_capacity)]
+
+        # Either leave this seat unassigned, or put it on any suitable line that has room.
+        outcomes = [1 + min_unseated(index + 1, free_by_line, order_capacity)]
         for number, line in enumerate(lines):
             fits = line.version >= version and (line.is_borrowable or not is_borrowed)
             if fits and free_by_line[number] and order_capacity >= line.is_order:
@@ -95,11 +98,11 @@ def count_unseated(lines, required_seats):
                     free_by_line[number] - 1,
                     *free_by_line[number + 1 :],
                 )
-                outcomes.append(search(index + 1, remaining, order_capacity - line.is_order))
+                outcomes.append(min_unseated(index + 1, remaining, order_capacity - line.is_order))
         return min(outcomes)
 
     largest_order = max((line.seats for line in lines if line.is_order), default=0)
-    return search(0, tuple(line.seats for line in lines), largest_order)
+    return min_unseated(0, tuple(line.seats for line in lines), largest_order)
 
 
 class PoolSimulation:
@@ -128,6 +131,7 @@ class PoolSimulation:
             self._check_records()
 
     def _make_random_line(self):
+        """Return a random FEATURE (``is_order``) or INCREMENT line with a new serial number."""
         rng = self.rng
         self.serial += 1
         version = rng.randint(1, 3)
@@ -198,11 +202,15 @@ class PoolSimulation:
         """Convert a random lease to a borrow or the reverse, and verify the master's decision."""
         if not self.checkouts:
             return
+
+        # Request a checkout of the opposite kind, as a replacement for the old one.
         old_id = self.rng.choice(sorted(self.checkouts))
         checkout = self.checkouts[old_id]._replace(
             borrow_id="" if old_id in self.borrow_ids else checkout_id
         )
         is_granted = self._send_checkout(checkout_id, checkout, old_id)
+
+        # Build the state after the conversion. For a denial, this is the state that was refused.
         checkouts = self.checkouts | {checkout_id: checkout}
         borrow_ids = self.borrow_ids | {checkout.borrow_id} - {""}
         if self.master.last_response.get("replaced") or not is_granted:
@@ -247,6 +255,8 @@ class PoolSimulation:
         assert {seat.grant.id for seat in table.held_checkouts()} == set(self.checkouts), self.log
         for checkout_id, checkout in self.checkouts.items():
             seat = table.first_seat(checkout_id)
+            # A checkout that owns seats is recorded under the licensed feature, A. Others share
+            # seats.
             if seat.feature == "A":
                 assert len(table.seats_held_by(checkout_id)) == checkout.count, self.log
             else:

@@ -185,12 +185,16 @@ class ServerSimulation:
         if mistake == "typo":
             server.options.write_text("MAX two F USER ann\n")
         elif mistake == "old" and self.held and self.is_licensed():
+            # Install an expired license, which would revoke seats that are in use.
             self.write_order(LicenseOrder(self.order.seats, server.true_time_s - 300 * DAY_S))
         else:
+            # Empty or truncate the license file.
             server.license.write_text(server.license.read_text()[: 0 if mistake == "empty" else 30])
+
         assert not self.reread()
         assert server.warnings("files")
         self.check_out()
+
         self.restore_files()
         server.run(server.admin.file_monitor.poll())
         assert not server.warnings("files")
@@ -278,9 +282,9 @@ class UpgradeSimulation(OverlappingOrdersSimulation):
     """Permanent seats of version 1, and an upgrade for some months in a second file."""
 
     def write_order(self, order):
-        """Write the permanent license and its upgrade to separate files.
+        """Write a purchase as two license files: a permanent base license and an expiring upgrade.
 
-        Any order but the current one imitates outdated files, so both of its lines get its expiry.
+        An ``order`` other than the current one stands for outdated files, so its base expires too.
         """
         expired_base, upgrade = order.lines()
         base = (
