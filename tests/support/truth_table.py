@@ -66,10 +66,10 @@ def expected_master(
     """
     working_links = [link for link in LINKS if link <= running and link not in cut_links]
     if not working_links:
-        return None  # no quorum (T1)
+        return None  # no quorum
     candidates = [
         role for role in (PRIMARY, SECONDARY) if any(role in link for link in working_links)
     ]
     if frozenset({PRIMARY, SECONDARY}) in working_links:
-        return PRIMARY if primary_is_master or current_master is not SECONDARY else SECONDARY  # T5
-    return current_master if current_master in candidates else candidates[0]  # T4, T8
+        return PRIMARY if primary_is_master or current_master is not SECONDARY else SECONDARY
+    return current_master if current_master in candidates else candidates[0]

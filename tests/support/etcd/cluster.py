@@ -121,16 +121,22 @@ class EtcdCluster:
     def __init__(
         self, directory, size=3, *, election_ms=ELECTION_TIMEOUT_MS, relays=None, flags=()
     ):
+        """Configure ``size`` etcd members on free ports, without starting them.
+
+        With ``relays``, traffic between members passes through proxies that can inject faults.
+        """
         self.ports = [free_port() for _ in range(size)]
         self.urls = [f"http://{HOST}:{port}" for port in self.ports]
         self.relays = relays
         self._http = httpx.Client(trust_env=False, verify=False, timeout=10)  # noqa: S501 - no TLS
+
         peer_ports = {f"etcd{index}": free_port() for index in range(size)}
         peer_urls = {
             name: f"http://{HOST}:{relays.add(port, name) if relays else port}"
             for name, port in peer_ports.items()
         }
         initial_cluster = ",".join(f"{name}={url}" for name, url in peer_urls.items())
+
         self.members = []
         self._identity_flags = []
         for name, url in zip(peer_ports, self.urls, strict=True):

@@ -98,6 +98,7 @@ def wait_until_healthy(triad):
     triad.wait_until_serving()
 
     def member_is_serving(node):
+        """Return whether the node's etcd member serves a read of an arbitrary key."""
         time.sleep(0.2)
         ca = node.directory / "etcd-ca.pem"
         certificate = node.directory / f"{node.host}-etcd.pem"

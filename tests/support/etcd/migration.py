@@ -22,10 +22,13 @@ class StandaloneToTriadMigration:
         node = self.node
         lines = self._triad_license.splitlines(keepends=True)
         node.kill()
+
+        # Drop the triad's flags, and replace the license's three SERVER lines with this server's.
         node.command = self._triad_command[: self._triad_command.index("--node")]
         # With the same host ID as the other two servers, it would compete for their lock.
         server_line = lines[self._line].replace("ANY", f"HOSTNAME={socket.gethostname()}")
         node.license_file.write_text("".join([server_line, *lines[3:]]))
+
         node.restart()
         wait_until(
             lambda: node.try_status().get("state") == "master",

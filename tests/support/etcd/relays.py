@@ -63,6 +63,10 @@ class FaultInjectingTcpProxy:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(30)
 
     async def _relay(self, reader, writer, port, target, source):
+        """Forward an accepted connection to ``port`` in both directions, until it closes.
+
+        Injected latency applies only to responses, and not between etcd peers (no ``source``).
+        """
         writers = [writer]
         endpoints = {source, target}
         try:

@@ -70,6 +70,8 @@ def _delay_threads(_item):
     pause_counter = count()
 
     def with_delay(function):
+        """Wrap a function so that background threads pause before it, up to a limit per test."""
+
         @wraps(function)
         def wrapper(*args, **kwargs):
             if (

@@ -139,9 +139,11 @@ class ServerProcess(ProtocolClient):
     """
 
     def __init__(self, directory):
+        """Choose a port and write a default license, without starting the server."""
         self._reserved_port = ReservedPort(HOST, 0 if CAN_RESERVE else free_ports(1)[0])
         super().__init__(self._reserved_port.address[1])
         if not CAN_RESERVE:
+            # Only on Linux can the server bind a port that this process keeps reserved.
             self._reserved_port.close()
         directory.mkdir(exist_ok=True)
         self.vendor = f"v{uuid.uuid4().hex[:9]}"
@@ -157,6 +159,7 @@ class ServerProcess(ProtocolClient):
         return self
 
     def __exit__(self, *_):
+        """Kill the server and free its port. When measuring coverage, try a graceful stop first."""
         if self.process is not None and "COVERAGE_RUN" in os.environ:
             log = self.log
             self.process.terminate()  # a killed process writes no coverage data

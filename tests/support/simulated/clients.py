@@ -243,6 +243,7 @@ class ClientSimulation:
             for name, value in tuple(vars(module).items()):
                 if id(value) in replacements_by_id:
                     patch(module, name, replacements_by_id[id(value)])
+
         try_lock = borrowed_files.try_lock
 
         def lock_and_track(file, **options):
@@ -252,18 +253,23 @@ class ClientSimulation:
         def fail_test(error):
             raise AssertionError("a flow of the renewal thread failed") from error
 
+        # Track file locks by simulated process, and never block on one.
         patch(borrowed_files, "try_lock", lock_and_track)
         patch(
             borrowed_files,
             "wait_for_shared_lock",
             lambda file, _: lock_and_track(file, shared=True),
         )
+
+        # Simulate the network and background file access, and disable deferred cleanup.
         self._replace_transport(patch)
         for module in (config_loader, file_io):
             patch(module, "start_thread", lambda read, _: read())
         patch(file_io, "submit_job", _submit_to_new_thread)
         patch(process_exit, "register", lambda _: None)
         patch(session.ClusterSession, "close_later", lambda _: False)
+
+        # Run the renewal thread's flows on the simulation's scheduler, instead of a real thread.
         patch(
             renewal_thread,
             "FlowScheduler",

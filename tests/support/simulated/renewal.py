@@ -32,6 +32,10 @@ class SimulatedLeaseRenewer:
     """
 
     def __init__(self, *, ttl_s: float = 180.0, random: float = 0.0) -> None:
+        """Start the client's four background loops against a scripted triad, with no leases yet.
+
+        ``random`` is the fixed value that replaces random jitter.
+        """
         self.triad = ScriptedTriad(random=random)
         self.runner = self.triad.runner
         self.started_at = self.runner.now
@@ -40,11 +44,13 @@ class SimulatedLeaseRenewer:
             self.triad.set_behavior(role, replace(behavior, ttl_s=ttl_s))
         self.triad.set_known_master()
         self.triad.on_replaced = self._wake
+
         self.events: list[tuple[float, Event]] = []
         self._is_wakeup_scheduled = False
         self.leases = LeaseTable(
             nullcontext(), lambda: self.triad.random, self._record_event, self._wake
         )
+
         now = self.runner.now
         context = self.triad.context
         self.tasks: list[Any] = []

@@ -348,6 +348,10 @@ class ScriptedTriad:
         policy: RetryPolicy | None = None,
         ttl_s: float | None = None,
     ) -> None:
+        """Create scripted nodes, with the primary as master in term 7, and a client's view of them.
+
+        ``random`` is the fixed value that replaces the client's random jitter.
+        """
         servername = parse_servername(servers)
         self.behaviors: list[NodeBehavior] = [
             master(7),
@@ -362,6 +366,8 @@ class ScriptedTriad:
         self.started_at = self.runner.now
         self.tasks: list[FlowTask[Any]] = []
         self.parked: list[_ParkedRequest] = []
+
+        # The client's routing state.
         self.master_changes: list[MasterChanged] = []
         self.on_replaced: Callable[[], None] = lambda: None
         self.tracker = TopologyTracker(
@@ -377,6 +383,8 @@ class ScriptedTriad:
             random=lambda: self.random,
             ttl_s=ttl_s,
         )
+
+        # What tests inspect after a run.
         self.progress = CheckoutProgress()
         self.waiting_events: list[Waiting] = []
         self.trace: list[str] = []

@@ -173,6 +173,7 @@ class SimulatedSubscriber:
     """
 
     def __init__(self, local_license, monkeypatch):
+        """Set up a shop for 30-day licenses, and simulate the client's clock and threads."""
         self.local_license = local_license
         self.now = START_S
         self.shop_handler = lambda _key: local_license.issue("F", days=30)
@@ -183,11 +184,14 @@ class SimulatedSubscriber:
         self.opened_links = []
         self._renewer_ticks = []
         self._queued_checks = deque()
+
         monkeypatch.setattr(wall_clock, "read_clock", lambda: self.now)
         freeze_issuing_clock(monkeypatch.setattr)
         monkeypatch.setattr(settings_monitor, "monotonic", lambda: self.now)
         # Reading the settings at every step would slow the simulated years down.
         monkeypatch.setattr(settings_monitor, "POLL_INTERVAL_S", 6 * HOUR_S)
+
+        # Run background work on the test's thread.
         for module in (background, reminder, keyring, api):
             monkeypatch.setattr(module, "BackgroundCall", InlineBackgroundCall)
         # Renewal checks run only after ``acquire`` has returned, as with a slow shop.
@@ -200,6 +204,7 @@ class SimulatedSubscriber:
         monkeypatch.setattr(renewer, "STARTUP_RENEWAL_WAIT_S", 0.0)
         # The renewer must not mistake a stalled test machine for waking from sleep.
         monkeypatch.setattr(renewer, "DELAY_AFTER_WAKE_S", 3600.0)
+
         monkeypatch.setattr(desktop, "open_link", lambda link: not self.opened_links.append(link))
         cache_license_checks(monkeypatch.setattr)
         self.product = self.make_product()

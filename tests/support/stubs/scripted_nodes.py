@@ -63,6 +63,8 @@ class ScriptedNode:
             "cluster": self.cluster,
             "term": self.term,
         }
+
+        # A status request succeeds even if the node is set to reject all others with a problem.
         if method == "GET":
             state = "standby" if self.problem else "master"
             return json_response(
@@ -87,6 +89,8 @@ class ScriptedNode:
                 identity | problem | {"master": self.master, "retry_after_s": self.retry_after_s},
                 retry_after_s=self.retry_after_s,
             )
+
+        # Otherwise, accept the checkout (PUT), check-in (DELETE), or batch of returns or renewals.
         request_body = json.loads(content or b"{}")
         if method == "PUT":
             echoed_fields = {
@@ -121,17 +125,22 @@ class StubMaster:
     """
 
     def __init__(self, ttl_s: bytes = b"180") -> None:
-        """``ttl_s`` must have three characters, so that the Content-Length stays correct."""
+        """Prepare the responses of a master that grants every request with this TTL.
+
+        ``ttl_s`` must have three characters, so that the Content-Length stays correct.
+        """
         # Only the node's responses are needed, not its socket.
         node = NullLicenseServer()
         node._listener.close()
         node._selector.close()
         self.respond: Callable[[bytes], bytes] = node.respond
+
         problem = (
             '"type":"urn:palclient:problem:id-returned","title":"returned","status":410,"code":-41'
         )
         body = f"{{{node._identity},{problem}}}"
         self.id_returned_response = build_response(b"410 Gone", body)
+
         self._ttl_field = b'"ttl_s":' + ttl_s
         self.fault: faulty_servers.Behavior | None = None
         self.fault_prefix = "/"
@@ -193,7 +202,7 @@ def with_chunked_body(response: bytes) -> bytes:
 def with_wrong_content_length(error_bytes: int) -> ResponseTransform:
     """Return a transform that adds ``error_bytes`` to a response's Content-Length."""
 
-    def transform(response: bytes) -> bytes:
+    def falsify_content_length(response: bytes) -> bytes:
         head, _, content = response.partition(b"\r\n\r\n")
         return (
             head.replace(
@@ -204,7 +213,7 @@ def with_wrong_content_length(error_bytes: int) -> ResponseTransform:
             + content
         )
 
-    return transform
+    return falsify_content_length
 
 
 def with_gzip_body(response: bytes) -> bytes:

@@ -42,7 +42,8 @@ def send_through_adapter(
 ) -> HttpResponse | RequestFailure:
     """Send a checkout request through the httpx adapter; return the response or failure."""
 
-    def flow() -> Flow[HttpResponse | RequestFailure]:
+    def single_request_flow() -> Flow[HttpResponse | RequestFailure]:
+        """Yield one checkout request to the transport, and return its response or failure."""
         now = monotonic()
         request = HttpRequest(
             method="PUT", target="/v1/checkouts/x", body=b"{}", headers=(("After-Term", "7"),)
@@ -63,4 +64,4 @@ def send_through_adapter(
         assert isinstance(outcome, HttpResponse | RequestFailure)
         return outcome
 
-    return run(flow(), transport)
+    return run(single_request_flow(), transport)
