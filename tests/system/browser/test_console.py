@@ -137,6 +137,7 @@ def test_search_filters_ten_thousand_holders_while_typing(page, server):
     server.start("--ttl", "3600", discard_log=True)
 
     def checkout_every_twentieth_seat(first):
+        """Check out one thread's share of the 10,000 seats, each for a different user."""
         with closing(HTTPConnection(server.host, server.port, WAIT_TIMEOUT_S)) as connection:
             for number in range(first, 10_000, 20):
                 holder = {"user": f"user{number:04}", "host": f"pc{number}"}
@@ -151,12 +152,16 @@ def test_search_filters_ten_thousand_holders_while_typing(page, server):
         list(pool.map(checkout_every_twentieth_seat, range(20)))
     open_console(page, server)
     wait_for_text(page, "1 to 100 of 10,000")
+
+    # Each keystroke narrows the list, ignoring case.
     search = page.get_by_role("searchbox")
     search.press_sequentially("User987")
     wait_for_text(page, "user9879")
     page.keyboard.type("6")
     page.get_by_text("user9879").wait_for(state="detached")
     assert page.locator("#seats tbody tr").count() == 1
+
+    # The search text survives a reload.
     page.reload()
     assert search.input_value() == "User9876"
 

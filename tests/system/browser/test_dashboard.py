@@ -65,7 +65,10 @@ def node_card(page: Any, role: str) -> Any:
 
 
 def test_kill_button_triggers_failover_and_lease_survives(page: Any, triad: FakeTriad) -> None:
-    """The holder's name contains HTML, which the dashboard must show as text."""
+    """Kill and restart the primary from the dashboard, while a client holds a seat.
+
+    The page must follow each change, and show the HTML in the holder's name as text.
+    """
     events: list[object] = []
     with (
         Client(triad.servername, holder=XSS_HOLDER, on_event=events.append) as client,
@@ -90,6 +93,8 @@ def test_kill_button_triggers_failover_and_lease_survives(page: Any, triad: Fake
 
         node_card(page, "primary").get_by_role("button", name="Start").click()
         wait_for_status(page, "The primary is master in term 3.")
+
+    # The client has checked in.
     page.get_by_text("0 of 5").wait_for()
     holder_row.wait_for(state="detached")
 

@@ -49,7 +49,10 @@ def find_violations(checkouts: Sequence[CheckoutRecord]) -> Iterator[Violation]:
 
 
 def _check_linearizability(checkouts: Sequence[CheckoutRecord]) -> Iterator[Violation]:
-    """Yield a violation unless the PAIR pool, for which nobody queues, acts as a single counter."""
+    """Yield a violation if no sequential order explains the grants, denials and check-ins.
+
+    Only the PAIR pool is checked. Nobody queues for it, so it must behave like a simple counter.
+    """
     history = [
         operation
         for number, checkout in enumerate(checkouts)

@@ -234,6 +234,7 @@ class ChaosController(Generic[T]):
         elected_at = self._find_election_time(episode.fault_at)
         for client in self._clients:
             entries = list(client.read_new_entries())
+            # Forked children of a client must exit with status 0.
             result.violations += [
                 Violation("child", f"of {client.name}: {entry}")
                 for entry in entries
@@ -247,12 +248,15 @@ class ChaosController(Generic[T]):
                 _record_client_delay(
                     result, client_checkouts, entries, (episode.fault_at, elected_at)
                 )
+
+        # Check the combined history of all clients.
         result.orphaned += len(episode.leaked_lease_ids)
         violations = list(find_violations(checkouts))
         result.election_s = None if elected_at is None else elected_at - episode.fault_at
         result.checkouts = len(checkouts)
         result.errors = sum(violation.checker == "error" for violation in violations)
         result.lost = sum(violation.checker == "lost" for violation in violations)
+
         # Errors and lost leases are expected when two nodes fail together.
         tolerated = {"error", "lost"} if result.kind in DOUBLE_FAULT_KINDS else set()
         result.violations += [

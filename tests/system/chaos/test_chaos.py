@@ -69,7 +69,7 @@ class TestNextTenEpisodes:
 def test_checkers_detect_over_issue_by_unreplicated_triad(tmp_path: Path) -> None:
     """Validate the checkers against a triad that is known to be unsafe.
 
-    With ``grants="flexnet"``, a new master grants seats that are still held (G5, E9).
+    With ``grants="flexnet"``, seats are not replicated, so a new master grants them again.
     """
     with ChaosController(3, tmp_path, make_triad(tmp_path, grants="flexnet"), KINDS) as controller:
         failed_checkers = {

@@ -17,7 +17,11 @@ RESPONSE_TIME_S = {
 @pytest.mark.parametrize("ttl_s", [1.0, 2.0, 10.0])
 @pytest.mark.parametrize("fault", RESPONSE_TIME_S)
 def test_injected_delay_leaves_time_for_two_renewals(fault, ttl_s, monkeypatch):
-    """The delay must time out a first attempt, yet not cost a correct client its lease."""
+    """Run a fault that slows responses against mock nodes, and check the longest delay it picks.
+
+    The delay must time out a first attempt, yet not cost a correct client its lease, which the
+    chaos tests would report as a bug.
+    """
     monkeypatch.setattr(FaultInjectionContext, "wait_for_election", Mock())
     nodes = [Mock(), Mock(), Mock()]
     triad = Mock(nodes=nodes, primary=nodes[0], ttl_s=ttl_s)
@@ -29,6 +33,7 @@ def test_injected_delay_leaves_time_for_two_renewals(fault, ttl_s, monkeypatch):
     slowest_response_s = max(
         RESPONSE_TIME_S[fault](*call.args) for call in calls if call.kwargs["clients_only"]
     )
+    # The time from when a renewal is due until the lease expires.
     renewal_window_s = valid_until(0.0, ttl_s, waited_s=0.0) - renewal_due_at(
         0.0, ttl_s, jitter=1.0
     )

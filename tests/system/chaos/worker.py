@@ -223,7 +223,7 @@ class ForkSafetyChecker:
         self._fork_count = 0
 
     def fork(self) -> None:
-        """Fork a child."""
+        """Fork a child that runs its own checkouts and exits, and record its pid for reaping."""
         self._fork_count += 1
         pid = os.fork()
         if pid == 0:

@@ -41,7 +41,10 @@ def start_module(
     through: Sequence[str] = (),
     **extra_env: str,
 ) -> PythonProcess:
-    """Return a ``python -m module`` process that uses the triad and imports from ``directory``."""
+    """Return a ``python -m module`` process that uses the triad and imports from ``directory``.
+
+    An optional wrapper command, such as ``setsid``, goes before ``python``.
+    """
     environment = {
         "PALCLIENT_SERVERNAME": triad.servername,
         "PYTHONPATH": os.pathsep.join([str(directory), str(ROOT)]),

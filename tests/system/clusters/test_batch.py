@@ -63,10 +63,9 @@ def test_signal_terminates_job_and_releases_seat(
 ) -> None:
     """``palclient exec`` reports the signal as a shell would, with exit code 128 + its number."""
     with start_job(triad, tmp_path) as child:
-        child.wait_for_line("")
+        child.wait_for_line("")  # the job has started
         assert seats_in_use(triad) == 1
         child.process.send_signal(signal.Signals[signal_name])
-        # Python itself exits with 130 or -2 after SIGINT.
         assert child.wait_for_exit() == 128 + signal.Signals[signal_name]
         assert_released_as_documented(
             triad, "`palclient exec`", "SIGTERM or another signal that can be caught"
@@ -119,10 +118,12 @@ def test_seat_of_killed_job_expires(triad: FakeTriad, tmp_path: Path) -> None:
 def test_suspended_job_loses_seat_and_reclaims_it_on_resume(
     triad: FakeTriad, tmp_path: Path
 ) -> None:
+    """A suspended job cannot renew. It prints a line at startup, and exits on reading one."""
     with start_job(triad, tmp_path) as child:
         child.wait_for_line("")
         os.killpg(child.pid, signal.SIGSTOP)
         assert_released_as_documented(triad, "`palclient exec`", "the job is suspended (SIGSTOP)")
+
         os.killpg(child.pid, signal.SIGCONT)
         wait_until(lambda: seats_in_use(triad) == 1, "the job has a seat again")
         child.send_line()

@@ -333,7 +333,10 @@ def test_workers_release_seats_when_scheduler_is_lost(triad: FakeTriad, tmp_path
 def test_thousand_tasks_share_twenty_seats(
     triad: FakeTriad, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The throughput depends on the machine, so it is printed but not asserted."""
+    """A budget of 20 seats must serve 1,000 tasks without taking more from a larger pool.
+
+    The throughput depends on the machine, so it is printed but not asserted.
+    """
     from palclient.integrations.dask import SeatBudget
 
     seat_counts: set[int] = set()
@@ -344,6 +347,7 @@ def test_thousand_tasks_share_twenty_seats(
             seat_counts.add(seats_in_use(triad))
 
     def time_tasks(client: Any, budget: Any) -> float:
+        """Run the 1,000 tasks under a budget, and return the elapsed seconds."""
         started_at = time.monotonic()
         tasks = client.map(echo_with_seat, range(1000), budget=budget, duration_s=0.1, pure=False)
         assert client.gather(tasks) == list(range(1000))
@@ -353,6 +357,8 @@ def test_thousand_tasks_share_twenty_seats(
     with dask_cluster(workers=2, threads=10) as client:
         # Warm up all worker threads.
         client.gather(client.map(time.sleep, [0.1] * 20, pure=False))
+
+        # Time the tasks without licensing, and then with it.
         sampler.start()
         try:
             unlicensed_s = time_tasks(client, NullBudget())
@@ -363,6 +369,7 @@ def test_thousand_tasks_share_twenty_seats(
         finally:
             stop.set()
             sampler.join()
+
         with capsys.disabled():
             print(  # noqa: T201 - reports the measurement
                 f"\n1,000 tasks of 0.1 s: {licensed_s:.1f} s with 20 seats,"
@@ -371,6 +378,7 @@ def test_thousand_tasks_share_twenty_seats(
                 f" at most {max(seat_counts)} seats taken;"
                 f" {acquisitions} loans"
             )
+
         assert max(seat_counts) == 20
         # A thread reuses its seat for consecutive tasks, instead of acquiring one per task.
         assert acquisitions < 500

@@ -99,6 +99,7 @@ def crash_with_seat(budget: Any) -> None:
 def test_ray_recipe_runs_and_releases_seats(
     name: str, ray_address: str, triad: FakeTriad, tmp_path: Path
 ) -> None:
+    """Run an example script from the cluster guide, which prints the results of its three tasks."""
     write_user_ini(triad)
     module = write_recipe(name, tmp_path).stem
     with start_module(triad, tmp_path, module, RAY_ADDRESS=ray_address) as child:
@@ -150,6 +151,7 @@ def test_budget_rejects_invalid_loan_s(loan_s: Any) -> None:
 @pytest.mark.slow
 @pytest.mark.usefixtures("ray_address")
 def test_budget_limits_concurrency_and_reuses_seats_of_killed_tasks(triad: FakeTriad) -> None:
+    """Follow a budget, which checks out seats once and lends them to tasks, from open to close."""
     import ray
 
     from palclient.integrations.ray import SeatBudget
@@ -179,6 +181,8 @@ def test_budget_limits_concurrency_and_reuses_seats_of_killed_tasks(triad: FakeT
     assert seats_in_use(triad) == 0
     with pytest.raises(LeaseLost, match="cannot get a seat: the budget was closed"):
         ray.get(task.remote(budget))
+
+    # Opening a budget for an unlicensed feature raises the server's denial.
     with pytest.raises(CheckoutDenied, match="no license for the feature 'RUSK'"):
         SeatBudget("RUSK", 2, servers=triad.servername)
 
@@ -186,12 +190,14 @@ def test_budget_limits_concurrency_and_reuses_seats_of_killed_tasks(triad: FakeT
 def test_only_newest_task_fails_renewal_when_budget_loses_seat(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    """Two tasks each use one of a budget's two seats. The older task keeps the last seat."""
     from palclient.integrations import ray
 
     seat_pool = SimpleNamespace(count=2)
     monkeypatch.setattr(ray, "SharedSeatPool", lambda *_, **__: seat_pool)
 
     async def renew_after_losing_seat() -> list[bool]:
+        """Lend two seats, shrink the pool to one, and return whether each task can still renew."""
         lender = ray.LenderActor(loan_s=30.0)
         await lender.begin(FEATURE, 2, {})
         assignment_ids = [await lender.borrow(), await lender.borrow()]

@@ -183,6 +183,8 @@ def inject_fault(fault, target, episode):
             episode.inject(partial(episode.triad.etcd.relays.isolated.add, name))
         else:
             episode.inject(process.kill if fault == "kill" else process.pause)
+
+    # With two servers or two etcd members down, there is no quorum and so no election to wait for.
     if target.startswith("two"):
         episode.sleep_between(0.5 * episode.election_s, 1.4 * episode.election_s)
     else:
@@ -197,7 +199,10 @@ def stop_master(episode):
 
 
 def replace_machine(episode):
-    """Replace the tertiary's state and server key, which makes its peers restart their members."""
+    """Simulate replacing the tertiary's machine: wipe its state, and license a new server key.
+
+    The other servers must accept the new key on a reread, which restarts their etcd members.
+    """
     triad = episode.triad
     tertiary = triad.nodes[2]
     episode.inject(tertiary.kill)
@@ -224,7 +229,12 @@ MANAGED_ETCD_KINDS = {
 
 
 def run_episodes(directory, seed, kinds, *, is_fenced=True, use_server_keys=False):
-    """Run one chaos episode for each of ``kinds``, and yield its result. Stop if one gets stuck."""
+    """Inject each fault in ``kinds`` into a real triad, and yield the results until one gets stuck.
+
+    ``is_fenced=False`` runs deliberately unsafe servers, to test the checkers. With
+    ``use_server_keys``, the servers run their own etcd members instead of using an external
+    cluster.
+    """
     program = ("-m", "palserver") if is_fenced else ("-c", SERVER_WITHOUT_FENCING)
     with ExitStack() as stack:
         if use_server_keys:
@@ -242,6 +252,7 @@ def run_episodes(directory, seed, kinds, *, is_fenced=True, use_server_keys=Fals
             heartbeat_s=DEFAULT_LEASE_S / 3.95,
             command_prefix=["env", f"CHAOS_PATIENT_S={CLIENT_TIMEOUT_S}"],
         )
+
         with closing(triad), controller:
             for number, kind in enumerate(kinds):
                 outcome = controller.run_episode(number, kind)

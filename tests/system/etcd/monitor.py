@@ -81,6 +81,8 @@ class TriadMonitor:
             )
             if repeated.body.get("seq") != grant["seq"]:
                 yield Violation("forgotten", f"{grant} became {repeated.body}")
+
+        # A batch check-in takes at most 1,000 IDs. An unused ID keeps it from being empty.
         ids = {"ids": [grant["id"] for grant in grants[:1000]] or [new_checkout_id()]}
         send_to_master(lambda master: master.request("POST", "/v1/returns", ids))
 

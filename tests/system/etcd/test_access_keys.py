@@ -14,6 +14,7 @@ NEW_KEY = "new-0123456789abcdef"
 
 
 def test_all_servers_require_access_key_and_master_keys_take_effect(triad):
+    """Rotate the access keys of a running triad. If they differ, the master decides."""
     key_files = {node: node.license_file.with_name("keys") for node in triad.nodes}
     for node, path in key_files.items():
         path.write_text(OLD_KEY)
@@ -42,6 +43,8 @@ def test_all_servers_require_access_key_and_master_keys_take_effect(triad):
         assert master.renews(lease.id)
         with pytest.raises(CheckoutDenied, match="not valid"):
             client.checkout("F")
+
+    # Access keys add no entry to the configuration digests in the status.
     assert len(master.status()["configuration"]) == 3
 
 

@@ -8,6 +8,7 @@ from tests.support.processes.servers import new_checkout_id
 
 
 def test_reread_on_one_server_reloads_license_on_all(triad):
+    """Run ``palserver reread`` on a standby with mismatched, invalid and then matching licenses."""
     master = triad.start()
     tertiary = triad.nodes[2]
     grant = triad.checkout().body
@@ -78,6 +79,7 @@ def test_reread_fails_unless_it_reaches_every_known_server(triad):
 
 
 def test_remove_and_report_work_on_standby_and_survive_failover(triad):
+    """Admin commands on the tertiary, which is never master, must cover the whole triad."""
     primary = triad.start()
     tertiary = triad.nodes[2]
     stuck = triad.checkout(user="bob").body
@@ -88,10 +90,12 @@ def test_remove_and_report_work_on_standby_and_survive_failover(triad):
     triad.checkout(user="eve")
 
     def users_and_gaps():
+        """Return the users in the tertiary's usage report, and its warnings about missing data."""
         report = json.loads(tertiary.run_command("report", "--json").stdout)
         users = {name for name in ("bob", "eve") if f'"{name}"' in json.dumps(report)}
         return users, report["missing"]
 
+    # The report includes the checkouts of both masters, whether or not the first is running.
     assert users_and_gaps() == ({"bob", "eve"}, [])
     triad.start(primary)
     assert users_and_gaps() == ({"bob", "eve"}, [])
@@ -126,12 +130,16 @@ def test_thousands_of_option_rules_are_enforced_across_failover(triad):
             200,
             201,
         }
+
+    # Limit each of 2,500 users to one seat, and reserve one for each.
     rules = "".join(f"MAX 1 F USER u{n}\nRESERVE 1 F USER u{n}\n" for n in range(2_500))
     for node in triad.nodes:
         node.license_file.with_name(f"{triad.vendor}.opt").write_text(rules)
 
     master = triad.wait_until_serving()
     assert master.run_command("reread").returncode == 0
+
+    # Both masters deny a second seat to a borrower. u999 has no seat yet.
     assert triad.checkout(user="u7").problem == "over-max"
     master.kill()
     assert triad.checkout(user="u8").problem == "over-max"

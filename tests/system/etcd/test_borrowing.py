@@ -25,14 +25,18 @@ def test_seat_borrowed_from_lease_survives_failover(triad, tmp_path, monkeypatch
 
 
 def test_borrowed_seat_can_be_extended_and_returned_after_failover(triad, tmp_path, monkeypatch):
+    # Keep the client's records of borrowed seats in a temporary home directory.
     for name, value in home_environment(tmp_path).items():
         monkeypatch.setenv(name, value)
     triad.write_license(F="permanent 1 BORROW=720")
     master = triad.start()
     with Client(triad.servername, timeout=120) as client, client.checkout("F") as lease:
+        # The pool has one seat, so borrowing and returning must convert the lease's own seat.
         first_borrow = lease.borrow(for_s=DAY_S, timeout=120)
         lease.return_borrowed(timeout=120)
         lease.borrow(for_s=DAY_S, timeout=120)
+
+        # Borrowing again, now from the new master, extends the period.
         master.kill()
         assert lease.borrow(for_s=2 * DAY_S, timeout=120).until > first_borrow.until
         lease.return_borrowed(timeout=120)

@@ -24,6 +24,7 @@ def set_clock_offset(node, clock_offset_s):
 
 
 def test_master_with_fast_clock_does_not_expire_borrowed_seats(tmp_path, etcd):
+    """A seat is borrowed for one day. The secondary, whose clock is six days ahead, takes over."""
     with PalserverTriad(
         tmp_path, etcd, "--ttl=3", program=("-c", SERVER_WITH_CLOCK_OFFSET)
     ) as triad:
@@ -33,6 +34,7 @@ def test_master_with_fast_clock_does_not_expire_borrowed_seats(tmp_path, etcd):
         assert triad.checkout(for_s=DAY_S).status == 201
         wait_until(lambda: "6 days ahead" in primary.warnings(), "the warning", TRIAD_TIMEOUT_S)
         wait_until(lambda: "6 days behind" in secondary.warnings(), "the warning", TRIAD_TIMEOUT_S)
+        # Also take an ordinary lease, which is never renewed.
         assert triad.checkout().status == 201
 
         primary.kill()
@@ -41,6 +43,7 @@ def test_master_with_fast_clock_does_not_expire_borrowed_seats(tmp_path, etcd):
         wait_until(lambda: not triad.pool()["holders"], "the lease expires", TRIAD_TIMEOUT_S)
         assert triad.pool()["in_use"] == 1
 
+        # Correcting the clock clears the warnings, and keeps the borrowed seat.
         set_clock_offset(secondary, 0)
         for node in secondary, tertiary:
             wait_until(

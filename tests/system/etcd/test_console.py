@@ -29,6 +29,7 @@ def read_seats_section(node):
 
 
 def test_seats_events_and_password_are_shared_across_failover(triad):
+    """Every web console must represent the whole triad, as the primary fails and returns."""
     primary, secondary, tertiary = triad.nodes
     for node in triad.nodes:
         (node.directory / f"{triad.vendor}.opt").write_text("LINGER F 600\n")
@@ -79,6 +80,7 @@ def test_seats_events_and_password_are_shared_across_failover(triad):
     assert logged[: len(earlier_events)] == earlier_events
     assert missing == ""
     assert "bob" in primary_admin.get_text("/console/usage")
+    # A period without usage gives an empty report, not a warning about missing data.
     empty_report = json.loads(
         tertiary.run_command("report", "--json", "--until", "2020-01-01").stdout
     )
@@ -92,6 +94,10 @@ def test_seats_events_and_password_are_shared_across_failover(triad):
 
 
 def test_upgraded_standby_console_works_with_older_master(tmp_path):
+    """During a rolling upgrade, only the tertiary runs the current version.
+
+    Each page of its console must either work, or explain what the older servers cannot provide.
+    """
     with versioned_triad(tmp_path, release_source(SERVER_RELEASES[0])) as triad:
         primary, _, tertiary = triad.nodes
         install_version(CURRENT_SOURCE, tertiary)
@@ -102,6 +108,8 @@ def test_upgraded_standby_console_works_with_older_master(tmp_path):
             "the standby shows alice",
             TRIAD_TIMEOUT_S,
         )
+
+        # The older servers cannot share the password or their events, but do report usage.
         assert b"older palserver" in set_password(tertiary).stderr
         admin = ConsoleClient(tertiary)
         admin.log_in()
@@ -112,6 +120,7 @@ def test_upgraded_standby_console_works_with_older_master(tmp_path):
         assert "alice" not in past_usage
         assert "usage is incomplete" in past_usage
 
+        # Freeing a seat takes effect on the older master.
         assert admin.submit("/console/free", feature="F", user="alice", host="pc7").status == 200
         assert not triad.renews(checkout_id)
 
@@ -124,6 +133,10 @@ def test_upgraded_standby_console_works_with_older_master(tmp_path):
 
 
 def test_every_console_warns_of_expiring_certificate_on_secondary(triad, tmp_path):
+    """The secondary's TLS certificate expires in three days, which all consoles must announce.
+
+    Once it has expired, they must report that, and only the secondary's health check may fail.
+    """
     primary, secondary, tertiary = triad.nodes
     authority = trustme.CA()
     expiry = datetime.now(UTC) + timedelta(days=3)
@@ -153,6 +166,8 @@ def test_every_console_warns_of_expiring_certificate_on_secondary(triad, tmp_pat
     wait_for_console_text(primary, "Secondary standby, certificate expired")
     assert "Serving licenses" in ConsoleClient(secondary).get_text()
     assert [node.request("GET", "/healthz").status for node in triad.nodes] == [200, 503, 200]
+
+    # The problem is still reported once the secondary has to take over.
     primary.stop()
     wait_for_console_text(tertiary, "cannot connect: the certificate has expired")
     assert secondary.request("GET", "/healthz").body == {"state": "certificate_expired"}

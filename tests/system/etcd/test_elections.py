@@ -17,9 +17,9 @@ def assert_no_quorum(node):
 
 @pytest.mark.parametrize("server_option", ["", "PRIMARY_IS_MASTER"])
 def test_expected_master_is_elected_as_servers_stop_and_start(triad, server_option):
-    """The primary takes the master role back only with PRIMARY_IS_MASTER (T1 to T5).
+    """Any two servers elect a master. The primary takes the role back only with PRIMARY_IS_MASTER.
 
-    Every master must know the seat that the first one granted (G2).
+    Every master must know the seat that the first one granted.
     """
     triad.write_license(server_option)
     primary, secondary, tertiary = triad.nodes
@@ -28,6 +28,7 @@ def test_expected_master_is_elected_as_servers_stop_and_start(triad, server_opti
     grant = triad.checkout().body
 
     def assert_served_by(node):
+        """Wait until ``node`` is master, and assert that it knows the original grant."""
         wait_until(lambda: triad.wait_until_serving() is node, f"the {node.role} serves")
         repeated = triad.checkout(grant["id"]).body
         assert repeated["seq"] == grant["seq"]
@@ -35,6 +36,7 @@ def test_expected_master_is_elected_as_servers_stop_and_start(triad, server_opti
 
     primary.kill()
     assert_served_by(secondary)
+    # The tertiary is a healthy standby, which redirects clients to the master.
     assert tertiary.checkout().status == 421
     assert tertiary.status()["master"] == "secondary"
     assert tertiary.request("GET", "/healthz").status == 200
@@ -54,14 +56,17 @@ def test_expected_master_is_elected_as_servers_stop_and_start(triad, server_opti
     tertiary.kill()
     assert_no_quorum(primary)
 
-    # Only a master logs checkouts and connections, in FLEXnet's format (T6, T14).
+    # Only a master logs checkouts and connections, in FLEXnet's format.
     assert not re.search("OUT:|CONNECTED|Connected to", tertiary.output)
     for text in "Connected to", "CONNECTED, master is", 'OUT: "F"', "Lost conn", "Lost quorum":
         assert text in primary.output
 
 
 def test_graceful_stop_hands_over_without_waiting_for_failover_time(triad):
-    """The long heartbeat makes an ordinary failover take longer than this test waits (T10)."""
+    """A master that shuts down cleanly must hand its seats over immediately.
+
+    The long heartbeat makes an ordinary failover take 94.5 s, longer than this test waits.
+    """
     triad.write_license("HEARTBEAT_INTERVAL=20")
     master = triad.start()
     status = master.status()
@@ -79,11 +84,17 @@ def test_seats_queue_and_returned_ids_survive_master_crash(triad):
     """The batch of returns and the seat counts exceed the limits of one etcd transaction."""
     triad.write_license(F="permanent 11000", G="permanent 400")
     triad.start()
+
+    # Check 300 seats of G out, and back in with one request.
     returned = [triad.checkout(feature="G").body["id"] for _ in range(300)]
     triad.send_to_master(lambda master: master.request("POST", "/v1/returns", {"ids": returned}))
+
+    # Fill the pool of F, and queue one more request.
     assert triad.checkout(count=10_000).body["count"] == 10_000
     with Client(triad.servername, timeout=30) as client, client.checkout("F", count=1000) as lease:
         assert triad.checkout(queue=True).status == 202
+
+        # The new master continues the sequence numbers, and has all of that state.
         triad.wait_until_serving().kill()
         with client.checkout("G") as later:
             assert later.grant.seq > lease.grant.seq
@@ -95,7 +106,10 @@ def test_seats_queue_and_returned_ids_survive_master_crash(triad):
 
 
 def test_mismatched_server_line_order_falls_back_to_alphabetical(triad):
-    """The SERVER lines have no ports, so each server uses the default, 27000 (T11, T13)."""
+    """If their licenses list the hosts in different orders, the servers must still agree on roles.
+
+    The SERVER lines have no ports, so each server uses the default, 27000.
+    """
     hosts = [f"127.30.{triad.primary.port % 250}.{number}" for number in (1, 2, 3)]
     # Each string gives the order of the hosts in one server's license.
     for node, host, order in zip(triad.nodes, hosts, ("201", "201", "021"), strict=True):
