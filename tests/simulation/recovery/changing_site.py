@@ -1,8 +1,8 @@
 """A customer site whose settings, servers and network change. Its methods are history steps.
 
-The files, licenses and certificates are real. A backend, `SimulatedServerBackend` or `SubprocessServerBackend`,
-runs the servers and the network. Initially, server 1 has the address 127.0.0.12 and the name
-lic1-0.
+The files, licenses and certificates are real. A backend, `SimulatedServerBackend` or
+`SubprocessServerBackend`, runs the servers and the network. Initially, server 1 has the address
+127.0.0.12 and the name lic1-0.
 """
 
 import ipaddress

@@ -1,7 +1,8 @@
 """Generate the history of a seed, and shrink a history that fails.
 
-A history is a list of steps. A step is a tuple: the name of a method of `ReconfigurableDeployment` or of
-`ClientApplicationDriver`, and its arguments. Steps are valid in any order, so any can be omitted.
+A history is a list of steps. A step is a tuple: the name of a method of
+`ReconfigurableDeployment` or of `ClientApplicationDriver`, and its arguments. Steps are valid in
+any order, so any can be omitted.
 """
 
 from random import Random

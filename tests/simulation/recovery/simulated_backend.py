@@ -43,7 +43,7 @@ class NoResponse(BaseException):
 
 
 class SimulatedServerBackend(ClientSimulation):
-    """Runs the servers and network of a `ReconfigurableDeployment` in this thread, on a virtual clock."""
+    """Runs the servers and network of a deployment in this thread, on a virtual clock."""
 
     port = 27000
     step_timeout_s = 2.0
