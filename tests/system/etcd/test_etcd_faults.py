@@ -65,7 +65,7 @@ def test_triad_refuses_checkouts_only_while_etcd_has_no_quorum(tmp_path):
 def test_unconfirmed_etcd_write_neither_grants_nor_denies_checkout(relayed_triad):
     """Two requests for three of the five seats reach a master that is cut off from etcd.
 
-    Neither may be denied because of the other's pending write (G6).
+    Neither may be denied because of the other's pending write, which may never be committed.
     """
     relayed_triad.write_license("HEARTBEAT_INTERVAL=2")
     master = relayed_triad.start()
@@ -91,9 +91,10 @@ def test_full_etcd_blocks_checkouts_but_not_renewals(tmp_path):
         master = triad.start()
         held = triad.checkout(count=2).body
 
-        # Another application fills etcd.
+        # Another application fills etcd. Only successful etcd responses have a "header".
         junk = {"key": to_base64("other"), "value": to_base64("x" * 200_000)}
         wait_until(lambda: "header" not in etcd.call("kv/put", **junk), "etcd is full")
+        # A status of 429 or above is a temporary failure, not a license denial.
         assert master.checkout().status >= 429
         assert_doctor_reports(triad, "etcd is out of space")
         assert triad.renews(held["id"])
@@ -163,7 +164,11 @@ def test_standby_reloads_seat_table_after_missing_compacted_changes(relayed_tria
     "case", ["servers run", "servers killed", "one machine left", "no snapshot"]
 )
 def test_grants_survive_restoring_etcd_from_older_snapshot(triad, etcd, tmp_path, case):
-    """Seats borrowed and returned since the snapshot are recovered from a server's local copy."""
+    """Seats borrowed and returned since the snapshot are recovered from a server's local copy.
+
+    ``case`` says whether the servers keep running, are killed, or are replaced except for one. With
+    "no snapshot", etcd restarts empty.
+    """
     master = triad.start()
     returned = triad.checkout(for_s=3600).body
     etcd.etcdctl("snapshot", "save", tmp_path / "snapshot")
@@ -171,11 +176,13 @@ def test_grants_survive_restoring_etcd_from_older_snapshot(triad, etcd, tmp_path
     borrowed = triad.checkout(count=2, for_s=3600).body
 
     if case == "one machine left":
+        # Replace the primary and the secondary, so that only the tertiary has a copy.
         assert triad.nodes[2].run_command("reread").returncode == 0
         master.stop()
         triad.wait_until_serving()
         triad.nodes[:2] = map(triad.new_server, ("primary", "secondary"))
         triad.write_license()
+
     if case != "servers run":
         triad.close()
     if case == "no snapshot":
@@ -187,6 +194,7 @@ def test_grants_survive_restoring_etcd_from_older_snapshot(triad, etcd, tmp_path
         triad.start(triad.nodes[2], triad.primary)
 
     assert_doctor_reports(triad, "etcd was restored")
+    # Repeating the checkout returns the original grant, from a master in a later term.
     repeated = triad.checkout(borrowed["id"], count=2, for_s=3600).body
     assert repeated["seq"] == borrowed["seq"]
     assert repeated["cluster"] == borrowed["cluster"]
@@ -195,30 +203,36 @@ def test_grants_survive_restoring_etcd_from_older_snapshot(triad, etcd, tmp_path
 
 
 def test_partitioned_master_stops_before_successor_if_key_is_deleted(relayed_triad):
-    """The master cannot see that its election key was deleted, so the successor must wait (T7)."""
+    """The master cannot see that its election key was deleted, so the successor must wait."""
     old_master = relayed_triad.start()
     relayed_triad.etcd.relays.isolated = {old_master.role}
+
+    # Delete all keys under live/. The range ends at "0", the character after "/".
     live = f"/palserver/{relayed_triad.vendor}/live"
     relayed_triad.etcd.call(
         "kv/deleterange", key=to_base64(f"{live}/"), range_end=to_base64(f"{live}0")
     )
+
     wait_until(lambda: relayed_triad.nodes[1].status()["state"] == "master", "the secondary serves")
     assert old_master.status()["state"] != "master"
 
 
 def test_etcd_rejects_write_from_deposed_master(etcd, tmp_path):
-    """Fencing does not depend on the master's clock or on its noticing the change (G4)."""
+    """Fencing does not depend on the master's clock or on its noticing that it was replaced."""
 
-    async def run(local_copy):
+    async def write_before_and_after_losing_master_key(local_copy):
         client = EtcdClient(etcd.urls, "/test/", timeout_s=10)
         session = EtcdSession(client)
         replica = SeatTableReplica(client, local_copy, 60)
         try:
+            # Become the master of term 1, with an empty seat table.
             await session.renew(60)
             lineage = SeatTableLineage().with_new_term(1, [], time.time(), SeatTableLineage().meta)
             assert await session.acquire_master_key("old", SeatTableLineage(), lineage)
             replica.cache = SeatTableCache()
             replica.apply(lineage.to_rows())
+
+            # A write is conditional on still owning the master key, so this one succeeds.
             await replica.write(
                 [CheckoutTombstone(id="a", version=RecordVersion(1, 1))],
                 session.fencing_condition(),
@@ -236,7 +250,7 @@ def test_etcd_rejects_write_from_deposed_master(etcd, tmp_path):
             await client.close()
 
     with closing(LocalSeatTableCopy(tmp_path)) as local_copy:
-        asyncio.run(run(local_copy))
+        asyncio.run(write_before_and_after_losing_master_key(local_copy))
 
 
 def test_etcd_3_4_causes_doctor_advice_but_no_status_warning(triad):
@@ -249,5 +263,6 @@ def test_etcd_3_4_causes_doctor_advice_but_no_status_warning(triad):
     with PythonProcess("palclient", "doctor", "--servers", triad.servername, module=True) as doctor:
         doctor.wait_for_exit()
     output = " ".join(" ".join(doctor.stdout_lines).split())
+    # etcd cannot skip a minor version, so the advice must name only the next one.
     assert "to the latest 3.5 release" in output
     assert "or 3.6" not in output

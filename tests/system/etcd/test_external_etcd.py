@@ -16,6 +16,10 @@ from tests.support.processes.servers import run_palserver
 
 
 def test_etcd_config_sets_up_mutual_tls_and_rejoins_wiped_member(triad, tmp_path):
+    """Run an external etcd cluster from the files that ``palserver etcd-config`` generates.
+
+    It must require client certificates, and ``--join`` must re-add a member that lost its data.
+    """
     # Reserve a client port and a peer port for each of the three members.
     port, *_ = (free_port() for _ in range(6))
     primary = triad.primary
@@ -28,6 +32,7 @@ def test_etcd_config_sets_up_mutual_tls_and_rejoins_wiped_member(triad, tmp_path
     )
 
     def write_etcd_config(node, *extra_flags):
+        """Generate a node's etcd.yaml, and return the command's messages."""
         flags = "--node", node.role, "--port", port, "--data-dir", tmp_path / node.role / "data"
         result = run_palserver(
             "etcd-config", "--license", primary.license_file, *flags, *extra_flags
@@ -95,10 +100,13 @@ def test_triad_logs_in_to_etcd_again_after_etcd_restart(etcd, tmp_path):
 
 
 def test_expired_etcd_certificate_is_reported_and_replaced_by_reread(triad, tmp_path, monkeypatch):
+    """An expired client certificate locks the servers out of etcd. Renewal needs no restart."""
     # Reserve a client port and a peer port for each of the three members.
     port, *_ = (free_port() for _ in range(6))
     primary = triad.primary
     client_cert = tmp_path / "client.pem"
+
+    # Create the etcd CA, and load it to issue client certificates.
     assert (
         run_palserver(
             "etcd-certificates", "--license", primary.license_file, primary.directory
@@ -114,6 +122,7 @@ def test_expired_etcd_certificate_is_reported_and_replaced_by_reread(triad, tmp_
         monkeypatch.setattr(certificates, "LIFETIME", timedelta(hours=lifetime_hours))
         client_cert.write_bytes(certificates._issue_certificate(HOST, issuer, signer))
 
+    # Start two etcd members, and two servers whose certificate expired an hour ago.
     write_client_cert(-1)
     with ExitStack() as stack:
         for node in triad.nodes[:2]:
@@ -123,7 +132,7 @@ def test_expired_etcd_certificate_is_reported_and_replaced_by_reread(triad, tmp_
             (member.directory / "etcd.yaml").write_text(result.stdout)
             stack.callback(member.kill)
             member.restart()
-            # The command prints the flags for "palserver run".
+            # The command prints the flags for "palserver run". Skip "--license FILE".
             node.command += shlex.split(result.stderr.partition("palserver run")[2])[2:]
             node.command += [
                 "--etcd-ca",
@@ -132,6 +141,7 @@ def test_expired_etcd_certificate_is_reported_and_replaced_by_reread(triad, tmp_
                 client_cert,
             ]
             node.restart()
+
         for node in triad.nodes[:2]:
             wait_until(
                 lambda n=node: "etcd certificate expired" in n.warnings(),

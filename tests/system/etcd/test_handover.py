@@ -87,6 +87,10 @@ def test_checkouts_on_new_connections_prevent_handover(triad):
 
 
 def test_monitoring_and_unauthorized_requests_do_not_prevent_handover(triad):
+    """A master hands over if a client cannot reach it and no other client is using it.
+
+    Status queries and requests without the access key must not count as such use.
+    """
     primary, secondary, tertiary = triad.nodes
 
     def send_traffic():
@@ -96,6 +100,8 @@ def test_monitoring_and_unauthorized_requests_do_not_prevent_handover(triad):
 
     # The checkout waits at the secondary, which grants it after taking over.
     assert strand_checkout(triad, wait_s=30, send_traffic=send_traffic) == 201
+
+    # The health check, doctor, the web console and the logs all report the handover.
     assert primary.request("GET", "/healthz").status == 503
     warning = f"{primary.servername} stepped aside as master"
     assert_doctor_reports(triad, warning)

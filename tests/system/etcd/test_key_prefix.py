@@ -42,17 +42,23 @@ def test_triad_keeps_etcd_prefix_when_vendor_changes(triad):
 
 
 def test_new_server_that_starts_first_adopts_prefix_of_peers(triad):
-    """Only the peers' state directories record the original prefix, as after a restore."""
+    """Renaming the vendor changes the default etcd key prefix, but the triad keeps its original.
+
+    A wiped server has no record of that prefix, so it must learn it from peers that start later.
+    """
     triad.start()
     primary, secondary, tertiary = triad.nodes
     for node in primary, secondary:
         wait_until((node.state_dir / PREFIX_FILE).exists, "the prefix is stored", TRIAD_TIMEOUT_S)
     rename_vendor(triad)
     triad.close()
+
     shutil.rmtree(tertiary.state_dir)
     tertiary.restart()
     wait_until(tertiary.try_status, "the server responds", TRIAD_TIMEOUT_S)
     triad.start(primary, secondary)
+
+    # It can only be a standby if it uses the same prefix as the master.
     assert tertiary.try_status()["state"] == "standby"
 
 

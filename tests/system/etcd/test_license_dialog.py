@@ -8,6 +8,7 @@ ACCESS_KEY = "the-key-of-the-site-0123"
 
 
 def test_dialog_expands_one_server_to_triad_then_prompts_for_access_key(triad, tmp_path):
+    """When the user enters any one server of a triad, the dialog suggests all three."""
     key_file = tmp_path / "keys"
     key_file.write_text(ACCESS_KEY)
     for node in triad.nodes:
@@ -21,6 +22,8 @@ def test_dialog_expands_one_server_to_triad_then_prompts_for_access_key(triad, t
                 wait_for_page(dialog, PageKind.SERVER, "three-server cluster").server
                 == triad.servername
             )
+
+        # The user accepts the suggestion, and the servers require an access key.
         dialog.press(ButtonAction.CONNECT, triad.servername)
         wait_for_page(dialog, PageKind.REFUSED, "Access key:")
         dialog.press(ButtonAction.USE_ACCESS_KEY, ACCESS_KEY)

@@ -27,7 +27,9 @@ def reported_checkouts(node):
 
 
 def test_single_server_keeps_seats_through_add_on_and_machine_move(signed_triad):
+    """Held and borrowed seats survive an add-on license and a move of the state directory."""
     old = signed_triad.primary
+    # Issue a single-server license for this machine.
     signed_triad.shrink_to(old)
     signed_triad.start()
     with signed_triad.hold_seat() as (client, lease):
@@ -47,12 +49,18 @@ def test_single_server_keeps_seats_through_add_on_and_machine_move(signed_triad)
         shutil.copytree(old.state_dir, new.state_dir)
         signed_triad.start()
         assert_client_unaffected(signed_triad, client, lease)
+
     assert_grants_preserved(signed_triad, borrowed)
+    # The usage history and the event log have moved too. A "loan" event is a borrowed seat.
     assert reported_checkouts(new) == 1
     assert "loan" in new.run_command("events").stdout
 
 
 def test_shrinking_triad_to_standby_keeps_seats_but_not_history(signed_triad):
+    """The secondary gets a single-server license, and continues alone.
+
+    It has a copy of all seats, but retains usage history only from periods when it was master.
+    """
     signed_triad.start()
     wait_until_healthy(signed_triad)
     primary, secondary, tertiary = signed_triad.nodes
@@ -90,7 +98,11 @@ def run_guide_commands(command, node):
 
 
 def test_triad_restored_from_backups_keeps_serving_running_client(signed_triad):
-    """The backups contain no etcd data, and the client has seen later terms than they record."""
+    """Back up and restore all three servers with the maintenance guide's commands.
+
+    The backups contain no etcd data, and the client has seen later terms than they record. Terms
+    and sequence numbers must still increase, or the client would reject the restored master.
+    """
     signed_triad.start()
     borrowed = signed_triad.checkout(for_s=3600).body
 
@@ -101,14 +113,17 @@ def test_triad_restored_from_backups_keeps_serving_running_client(signed_triad):
         signed_triad.start(node)
 
     with signed_triad.hold_seat() as (client, lease):
+        # Back up one server at a time.
         for node in signed_triad.nodes:
             restart(node, partial(run_guide_commands, "tar -czf", node))
         assert_client_unaffected(signed_triad, client, lease)
+
         # Each failover increases the term.
         for _ in range(3):
             restart(signed_triad.wait_for_master())
         lease_after_backup = client.checkout("F", offline="never")
 
+        # Restore all servers from their backups.
         signed_triad.close()
         for node in signed_triad.nodes:
             run_guide_commands("tar -xzf", node)

@@ -62,12 +62,14 @@ def test_wiped_and_replaced_servers_rejoin_etcd_automatically(triad):
     grant = triad.checkout().body
     primary, secondary, tertiary = triad.nodes
 
+    # A server that lost its disk removes its old etcd member, and joins as a new one.
     secondary.stop()
     shutil.rmtree(secondary.state_dir)
     triad.start(secondary)
     wait_until_healthy(triad)
     assert "Removed the member" in secondary.output
 
+    # A new machine replaces the tertiary. SIGHUP makes the peers reread the license.
     tertiary.kill()
     triad.nodes[2] = new = triad.new_server(ROLES[2])
     triad.write_license()
@@ -148,11 +150,17 @@ def test_busy_port_missing_etcd_and_missing_certificate_are_rejected(triad, tmp_
         assert result.returncode == 2, result.stderr
         return result.stderr
 
+    # The unmodified setup passes the check, which writes nothing.
     assert "Would serve" in run_palserver("check", *flags, env={"PATH": ETCD_SEARCH_PATH}).stdout
     assert not node.state_dir.exists()
+
+    # Another process has etcd's peer port.
     with socket.create_server((node.host, triad.etcd_port + 1)):
         assert "different --etcd-port" in run_expecting_error("run")
+
+    # The PATH has no etcd executable.
     assert "or on the PATH" in run_expecting_error("check", path=str(tmp_path))
+
     (node.directory / f"{node.host}-etcd.pem").unlink()
     assert "palserver etcd-certificates" in run_expecting_error("check")
 

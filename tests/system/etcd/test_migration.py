@@ -25,15 +25,19 @@ def assert_waits_for(node, awaited):
 
 
 def test_lease_survives_migration_redirect_and_loss_of_old_server(triad, tmp_path):
+    """A running client follows its seat from a standalone server to the triad that it joins."""
     migration = StandaloneToTriadMigration(triad)
     ini = tmp_path / "site.ini"
     migration.run_standalone()
     ini.write_text(f"[License]\nSERVERNAME={migration.node.servername}\n")
     with Client(ini=ini) as client, client.checkout("F", ttl=60) as lease:
         grant = lease.grant
+
         migration.join_triad()
         triad.start(*migration.new_nodes)
         migration.wait_until_migrated({"cluster": grant.cluster})
+
+        # Rewrite the client's INI file, and kill the only server that it knew before.
         plan_redirect(ini, to=triad.servername).apply(journal=tmp_path / "journal")
         migration.node.kill()
 
@@ -74,7 +78,11 @@ def test_grants_survive_migration_to_triad_and_back(triad):
 
 @pytest.mark.parametrize("line", [0, 2])
 def test_new_servers_wait_for_standalone_server_to_join(triad, line):
-    """They keep waiting while it is down, even if only one of them has seen it serving."""
+    """Serving without the old server's seat table could grant its seats twice.
+
+    The new servers keep waiting while it is down, even if only one of them has seen it serving.
+    ``line`` is the index of its SERVER line in the triad's license.
+    """
     migration = StandaloneToTriadMigration(triad, line)
     grants = migration.start_with_grants()
     late_node, early_node = migration.new_nodes
@@ -94,6 +102,7 @@ def test_new_servers_wait_for_standalone_server_to_join(triad, line):
         "the recovery is logged",
         TRIAD_TIMEOUT_S,
     )
+
     # If the old server is not on the first SERVER line, the new primary must be confirmed.
     if line:
         wait_for_logged_warning(migration.node, "is a new address for the primary")
@@ -134,6 +143,10 @@ def test_new_servers_wait_for_old_server_with_wrong_etcd_prefix(triad):
 
 
 def test_seats_are_merged_when_old_server_joins_late(triad, tmp_path, monkeypatch):
+    """Two new servers form a triad while the standalone server that it replaces is down.
+
+    Both sides grant seats. All must stay valid after the merge, even beyond the licensed five.
+    """
     for name in "HOME", "XDG_STATE_HOME":
         monkeypatch.setenv(name, str(tmp_path))
 
@@ -149,7 +162,8 @@ def test_seats_are_merged_when_old_server_joins_late(triad, tmp_path, monkeypatc
     master = triad.start(*migration.new_nodes)
     wait_for_logged_warning(master, f"{migration.node.servername} has never joined")
     with Client(triad.servername, timeout=30) as client:
-        # The new triad records the ID as returned, although the seats stay usable.
+        # Returning the old server's seats here fails. The triad records their ID as returned, which
+        # must not make the merge drop them.
         with pytest.raises(ConfigError, match="borrowed from another triad"):
             client.return_borrowed("F")
         client.borrow("F", count=2, for_s=3600)
@@ -173,7 +187,10 @@ def test_seats_are_merged_when_old_server_joins_late(triad, tmp_path, monkeypatc
 
 
 def test_history_of_cloned_standalone_server_is_counted_once(triad):
-    """The new servers are copies of the old one, taken after its first and second checkouts."""
+    """The new servers are copies of the old one, taken after its first and second checkouts.
+
+    Their usage histories overlap, so the triad's reports must not simply add them up.
+    """
 
     def read_history(node):
         report = json.loads(node.run_command("report", "--json", "--by-group").stdout)
@@ -186,6 +203,8 @@ def test_history_of_cloned_standalone_server_is_counted_once(triad):
     for node in triad.nodes:
         (node.directory / f"{triad.vendor}.opt").write_text("HOST_GROUP lab pc*\n")
     migration = StandaloneToTriadMigration(triad)
+
+    # Make three checkouts on the standalone server, and a fourth on the triad.
     for user, clone in zip(("ann", "bob", "ann"), (*migration.new_nodes, None), strict=True):
         migration.run_standalone()
         migration.node.checkin(migration.node.checkout(user=user).body["id"])
@@ -201,5 +220,7 @@ def test_history_of_cloned_standalone_server_is_counted_once(triad):
     assert [read_history(node) for node in triad.nodes] == [expected] * 3
     events = json.loads(migration.new_nodes[0].run_command("events", "--json").stdout)["events"]
     assert [event["user"] for event in events if event["kind"] == "checkout"] == ["ann", "bob"] * 2
+
+    # The history stays complete without the old server.
     migration.node.stop()
     assert read_history(triad.wait_until_serving()) == expected

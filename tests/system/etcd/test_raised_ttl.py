@@ -18,8 +18,12 @@ sys.exit(palserver.cli.main())
 
 
 def test_raised_ttl_survives_failover_to_older_release(triad, tmp_path):
-    """The master raises the default TTL if its clients would take too long to reconnect."""
+    """The master raises the default TTL if its clients would take too long to reconnect.
+
+    A successor on release 0.3.0 must keep the raised TTL of existing leases.
+    """
     primary, *peers = triad.nodes
+    # Patch the primary to estimate 20 s per TLS handshake. Its peers run the old release.
     primary.command[1:3] = "-c", SLOW_HANDSHAKES
     primary.command += [*write_certificate(tmp_path)[0], "--allow-plain"]
     for node in peers:
@@ -30,6 +34,7 @@ def test_raised_ttl_survives_failover_to_older_release(triad, tmp_path):
     triad.write_license("PRIMARY_IS_MASTER")
     triad.start()
     wait_until(lambda: triad.wait_for_master() is primary, "the primary serves", TRIAD_TIMEOUT_S)
+
     # The second lease requests an explicit TTL, which is never raised.
     ids = [triad.checkout().body["id"], triad.checkout(ttl_s=120).body["id"]]
 
@@ -47,9 +52,11 @@ def test_raised_ttl_survives_failover_to_older_release(triad, tmp_path):
                 stack.enter_context(primary.connect()), load.renewal_request([checkout_id])
             )
         wait_until(lambda: renewed_ttls() == [360, 120], "the ttl grows", TRIAD_TIMEOUT_S)
+    # The raised TTL does not count as a configuration mismatch.
     assert primary.status()["configuration"] == peers[0].status()["configuration"]
 
     primary.kill()
     assert renewed_ttls() == [360, 120]
     assert peers[0].status()["software"] == "palserver/0.3.0"
+    # The internal field that stores a requested TTL must not leak into usage reports.
     assert "_ttl" not in str(triad.usage())

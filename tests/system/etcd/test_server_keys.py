@@ -42,12 +42,17 @@ def has_etcd_warning(node):
 
 
 def test_new_license_replaces_dead_server_and_revokes_its_etcd_access(triad):
+    """The license lists each server's key, and etcd accepts only the listed keys.
+
+    Rereading a license with a replacement server must swap those keys without losing a seat.
+    """
     triad.start()
     wait_until_healthy(triad)
     primary, secondary, dead = triad.nodes
     new = triad.new_server(ROLES[2])
     assert etcd_accepts(triad, primary, caller=dead)
     assert not etcd_accepts(triad, primary, caller=new)
+
     client = Client(
         triad.servername,
         publisher_keys=[PUBLISHER_KEY.public],
@@ -81,6 +86,7 @@ def test_new_license_replaces_dead_server_and_revokes_its_etcd_access(triad):
         assert f"new key for {new.host}: {new.license_request.key}" in result.stdout
         assert triad.checkout().problem == "seats-taken"
         wait_until_healthy(triad)
+
         # Each peer has restarted its etcd member once, to load the new keys.
         assert [len(started_etcd_pids(server)) for server in (primary, secondary)] == [2, 2]
         for node in primary, secondary:
@@ -97,6 +103,7 @@ def test_new_license_replaces_dead_server_and_revokes_its_etcd_access(triad):
 
 
 def test_reread_needs_force_to_revoke_key_of_running_server(triad):
+    """etcd accepts only the server keys in the license, so dropping one locks that server out."""
     triad.start()
     wait_until_healthy(triad)
     grant = triad.checkout().body
@@ -106,12 +113,17 @@ def test_reread_needs_force_to_revoke_key_of_running_server(triad):
     (tertiary.directory / "server.pem").unlink()
     triad.run_init(tertiary)
     triad.write_license(to=[primary, secondary])
+
+    # A plain reread is refused, and does not restart etcd.
     assert "would be locked out" in primary.run_command("reread").stderr
     assert len(started_etcd_pids(primary)) == 1
+
     # This fails on the tertiary, whose license does not match its new key.
     primary.run_command("reread", "--force")
     wait_for_warning(tertiary, f"rejects {tertiary.host}")
     wait_for_warning(primary, f"member on {tertiary.host} uses a key that does not match")
+
+    # With the new license and a restart, the tertiary rejoins.
     triad.write_license()
     triad.start(tertiary)
     wait_until_healthy(triad)
@@ -145,12 +157,17 @@ def test_standalone_server_joins_triad_with_new_license_and_restart(triad):
 
 
 def test_server_warns_when_missing_etcd_certificates_that_peers_use(triad):
+    """The peers, one of them on release 0.4.0, secure etcd with certificate files.
+
+    A server without those files cannot join, and both sides must say why.
+    """
     primary, secondary, tertiary = triad.nodes
     triad.install_certificates(primary, secondary)
     primary.environment["PYTHONPATH"] = str(release_source("a2207699").directory)
     primary.command.append("--with-etcd")
     triad.start(primary, secondary)
     assert primary.status()["software"] == "palserver/0.4.0"
+
     tertiary.restart()
     wait_for_warning(
         tertiary, f"{tertiary.host} is missing the etcd certificate files that {primary.host}"
@@ -163,6 +180,7 @@ def test_server_warns_when_missing_etcd_certificates_that_peers_use(triad):
     triad.start(tertiary)
     wait_until_healthy(triad)
 
+    # A reread also notices if the files are deleted later.
     for path in tertiary.directory.glob("*etcd*.pem"):
         path.unlink()
     assert "Restore the files" in tertiary.run_command("reread").stderr

@@ -11,6 +11,10 @@ from tests.support.processes.children import wait_until
 
 @pytest.mark.parametrize("lost", ["machine", "disk"])
 def test_usage_history_survives_loss_of_machine_or_disk(triad, lost):
+    """The secondary must report a checkout that was made before it first started.
+
+    The primary is either replaced (``lost`` is "machine"), or restarted with an empty disk.
+    """
     primary, secondary, tertiary = triad.nodes
     triad.start(primary, tertiary)
     triad.checkout(user="bob")
@@ -41,13 +45,14 @@ def test_usage_history_survives_loss_of_machine_or_disk(triad, lost):
     assert checkouts_and_gaps() == ([("bob", 1)], [])
 
 
-def test_grants_survive_replacing_dead_server_with_new_address(triad):
+def test_replacing_dead_primary_keeps_grants_and_locks_out_old_machine(triad):
     master = triad.start()
     # Four of the five seats: one checked out and three borrowed.
     grants = triad.checkout().body, triad.checkout(count=3, for_s=3600).body
     master.kill()
     triad.wait_until_serving()
 
+    # A new license names another machine as the primary and preferred master.
     old_primary = triad.primary
     triad.nodes[0] = triad.new_server("primary")
     triad.write_license("PRIMARY_IS_MASTER")
@@ -74,7 +79,10 @@ def test_grants_survive_replacing_dead_server_with_new_address(triad):
 
 @pytest.mark.parametrize("reread_index", [0, 1])
 def test_surviving_servers_change_roles_when_server_lines_move_up(triad, reread_index):
-    """The dead primary's line is removed, so each survivor's --node flag names the wrong role."""
+    """The dead primary's line is removed, so each survivor's --node flag names the wrong role.
+
+    A reread on either survivor (``reread_index``) must update both, and advise the new flag.
+    """
     triad.start()
     grants = triad.checkout().body, triad.checkout(count=3, for_s=3600).body
     triad.primary.kill()
@@ -88,6 +96,8 @@ def test_surviving_servers_change_roles_when_server_lines_move_up(triad, reread_
     assert f"Use --node {roles[reread_index]}" in result.stderr
     wait_until(lambda: [node.status()["role"] for node in triad.nodes[:2]] == roles, "new roles")
     assert_grants_preserved(triad, *grants)
+
+    # The replacement joins as the tertiary.
     triad.start(triad.nodes[2])
     assert_grants_preserved(triad, *grants)
 

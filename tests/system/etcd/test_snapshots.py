@@ -98,6 +98,10 @@ def rebuild_etcd(triad, newest):
 
 
 def test_snapshots_of_different_ages_are_reported_and_fixed_by_rebuild(triad):
+    """All three servers are restored from disk snapshots that were taken at different times.
+
+    Their etcd data then conflicts. Rebuilding etcd from the newest server must keep every grant.
+    """
     primary, secondary, newest = triad.nodes
     # Each server's snapshot contains one more grant than the previous one.
     grants = []
@@ -138,9 +142,10 @@ def test_snapshots_of_different_ages_are_reported_and_fixed_by_rebuild(triad):
 
 
 def test_two_reverted_servers_are_reported_without_saved_checkpoints(triad):
-    """Without checkpoints, the third server starts its etcd member despite the conflict.
+    """Two servers revert to disk snapshots, so their etcd data diverges from the third's.
 
-    That member then either stops replicating or continues with different data.
+    The third would normally detect this from its checkpoint files before starting etcd. Without
+    them, its member stops replicating or continues with different data, which must be reported too.
     """
     newest, *reverted = triad.nodes
     triad.close()
@@ -149,6 +154,8 @@ def test_two_reverted_servers_are_reported_without_saved_checkpoints(triad):
     triad.start()
     earlier = triad.checkout().body
     triad.close()
+
+    # The reverted servers do not know the earlier grant, and make another one.
     for node in reverted:
         revert_to_snapshot(node)
     for path in checkpoint_files(newest):
@@ -167,6 +174,10 @@ def test_two_reverted_servers_are_reported_without_saved_checkpoints(triad):
 
 
 def test_reverting_all_servers_to_snapshots_warns_and_client_recovers(signed_triad):
+    """Reverting every server lowers the term, so a running client rejects the master as outdated.
+
+    The servers must warn about this, and the client must eventually accept the lower term.
+    """
     signed_triad.start()
     wait_until_healthy(signed_triad)
     signed_triad.close()
@@ -182,6 +193,8 @@ def test_reverting_all_servers_to_snapshots_warns_and_client_recovers(signed_tri
 
     with signed_triad.hold_seat() as (client, lease):
         assert "snapshots" not in warnings()
+
+        # Revert all three servers while the client holds its seat.
         signed_triad.close()
         for node in signed_triad.nodes:
             shutil.rmtree(node.state_dir)

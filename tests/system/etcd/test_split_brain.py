@@ -121,6 +121,10 @@ def test_standalone_server_refuses_checkouts_while_old_triad_serves(triad):
 
 
 def test_standalone_server_takes_over_once_old_triad_loses_quorum(triad):
+    """A server leaves its triad with a copy of the seats, so only one side may serve at a time.
+
+    Whichever side is serving continues. On the side that waits, ``palserver check`` exits with 2.
+    """
     primary, secondary, tertiary = triad.nodes
     triad.start()
     wait_until_healthy(triad)
@@ -165,6 +169,11 @@ def test_standalone_server_takes_over_once_old_triad_loses_quorum(triad):
 
 @pytest.mark.parametrize("line, case", [(1, "empty"), (2, "today"), (0, "old")])
 def test_restarted_peers_stay_suspended_while_standalone_server_runs(triad, line, case):
+    """Two peers have a quorum, but must not grant the seats that the third now serves alone.
+
+    ``line`` is the index of that server. ``case`` says whether it runs an "old" release, starts
+    with an "empty" state directory, or is unchanged.
+    """
     standalone = triad.nodes[line]
     peers = [node for node in triad.nodes if node is not standalone]
     triad.start()
@@ -175,7 +184,7 @@ def test_restarted_peers_stay_suspended_while_standalone_server_runs(triad, line
     # One server of the stopped triad runs standalone, and grants three of the five seats.
     restore_triad_license = make_standalone(triad, standalone)
     if case == "old":
-        use_version(release_source("3781744a"), standalone)  # 0.6.0, which writes no waits.json
+        use_version(release_source("3781744a"), standalone)  # Release 0.6.0.
     elif case == "empty":
         shutil.rmtree(standalone.state_dir)
     standalone.restart()
@@ -199,6 +208,8 @@ def test_restarted_peers_stay_suspended_while_standalone_server_runs(triad, line
         node.resume()
     for node in peers:
         wait_until(lambda node=node: node.try_status().get("quorum"), "a quorum", TRIAD_TIMEOUT_S)
+
+    # The peers refuse even a long poll, so clients get their seats from the standalone server.
     refused = peers[0].checkout(headers={"Prefer": "wait=9"})
     assert refused.status == 503
     assert TRIAD_SUSPENDED in refused.body["detail"]

@@ -44,15 +44,21 @@ class RollingUpgrade:
         master = triad.wait_until_serving()
         term = master.status()["term"]
         assert_grants_preserved(triad, *(grant for grant in self.grants if grant["term"] < term))
+
+        # Add one held and one borrowed seat for the next call to check.
         self.grants += [triad.checkout().body, triad.checkout(for_s=3600).body]
         # The extra seat is that of the client's lease.
         assert triad.pool()["in_use"] == len(self.grants) + 1
+
+        # A renewal moves the lease's expiry forward.
         expires_at = time.monotonic() + lease.expires_in()
         wait_until(
             lambda: time.monotonic() + lease.expires_in() > expires_at + 1,
             "a renewal",
             TRIAD_TIMEOUT_S,
         )
+
+        # Mixed versions must not be reported as differing configurations.
         assert not any("differ" in node.warnings() for node in triad.nodes if node.is_running)
         runs_current_version = master.status()["software"] == f"palserver/{__version__}"
         assert runs_current_version is master_is_upgraded

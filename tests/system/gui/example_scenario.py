@@ -56,6 +56,7 @@ def _buy_license(dialog, services):
         "root.title()" if dialog.toolkit == "Tk" else "editor.lease and 'Sketch'", "Sketch"
     )
 
+    # A key that the shop never sold is rejected.
     dialog.child.send_line("open_license_window()")
     dialog.wait_for_text("Trial of Sketch", "Buy...", "Close")
     dialog.save_screenshot("2-trial")
@@ -64,12 +65,16 @@ def _buy_license(dialog, services):
     dialog.submit_text("ABCD-0000")
     dialog.wait_for_text("key was not recognized")
     dialog.save_screenshot("3-wrong-key")
+
+    # Clear the field, and enter the key of a real order.
     dialog.press_keys("Home", "shift+End", "BackSpace")
     dialog.submit_text(services.shop.sell("17", "Müller & Söhne"))
     dialog.wait_for_text("Thank you", "Müller & Söhne")
     dialog.save_screenshot("4-thanks")
     dialog.press_keys("Return")
     dialog.wait_for_value("len(dialogs())", "0")
+
+    # The license window now shows the purchased license.
     dialog.child.send_line("open_license_window()")
     dialog.wait_for_text("licensed on this computer", "Müller & Söhne", "Deactivate...")
     dialog.save_screenshot("4-licensed")
@@ -85,6 +90,7 @@ def _borrow_seat(dialog, server):
     dialog.save_screenshot("6-seat")
     assert server.pool("SKETCH")["in_use"] == 1
 
+    # Borrow the seat, return it early, and borrow it again.
     dialog.press_button("Borrow")
     dialog.wait_for_text("You have borrowed Sketch", "Extend until", "is borrowed until")
     dialog.save_screenshot("7-loan")
@@ -93,6 +99,7 @@ def _borrow_seat(dialog, server):
     dialog.press_button("Borrow")
     dialog.wait_for_text("is borrowed until")
 
+    # Copy the support details from the Help page, then close the window.
     dialog.press_button("Help")
     dialog.wait_for_text("help@shop.example", "Computer ID")
     dialog.press_button("Copy details")

@@ -116,6 +116,10 @@ def test_closing_dialog_or_parent_window_leaves_queue(start_application, server,
 def test_signal_during_timer_callback_aborts_acquire_and_leaves_queue(
     start_application, server, signum, prelude, expected_error
 ):
+    """GUI toolkits catch exceptions in callbacks, but one from a signal handler must propagate.
+
+    ``prelude`` installs the handler for SIGINT or SIGTERM, whose exception is ``expected_error``.
+    """
     occupy_all_seats(server.start())
     dialog = start_application(servers=server.servername, prelude=prelude)
     dialog.wait_for_text("number 1 of 1")
@@ -132,6 +136,10 @@ def test_signal_during_timer_callback_aborts_acquire_and_leaves_queue(
 def test_sys_exit_in_callback_exits_application_and_leaves_queue(
     start_application, server, code_before_exit
 ):
+    """The application exits from a GUI callback while the dialog waits in the queue for a seat.
+
+    ``code_before_exit`` either does nothing or closes the dialog's parent window.
+    """
     occupy_all_seats(server.start())
     dialog = start_application(servers=server.servername)
     dialog.wait_for_text("number 1 of 1")
@@ -167,6 +175,9 @@ def test_expired_license_shows_reason_and_offers_server_change(start_application
     dialog = start_application("OLD", servers=server.start().servername)
     dialog.wait_for_text("OLD has expired", "Ask your administrator")
     dialog.save_screenshot("expired")
+
+    # The input field (in brackets) shows the current server. The application set it with
+    # ``servers=``, so the dialog warns that a change cannot be saved.
     dialog.press_button("Change server...")
     dialog.wait_for_text(f"[{server.servername}]", "not be saved")
     dialog.save_screenshot("change")

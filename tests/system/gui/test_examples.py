@@ -17,13 +17,17 @@ pytestmark = pytest.mark.slow
 def test_example_goes_from_trial_through_purchase_to_borrowed_seat(
     toolkit_name, scale, local_license, tmp_path
 ):
+    """Click through the example application at a display scale of 1 or 2, with a real shop."""
     require_gui("tkinter" if toolkit_name == "Tk" else toolkit_name, "xdotool")
     directory = shutil.copytree(ROOT / "examples", tmp_path / "program")
     with virtual_screen(scale) as screen, run_shop_and_server(tmp_path, local_license) as services:
         (directory / "trial.lic").write_bytes(services.trial)
+
+        # Isolate the application from this user's files and display settings.
         xdg_names = ("CONFIG_HOME", "CONFIG_DIRS", "STATE_HOME", "DATA_HOME")
         xdg_directories = {f"XDG_{name}": str(tmp_path / name) for name in xdg_names}
         settings = {"QT_SCALE_FACTOR": str(scale), "QT_FONT_DPI": "96", "NO_PROXY": "127.0.0.1"}
+
         program = f"import sys; sys.path.insert(0, {str(directory)!r})\n{EXAMPLES[toolkit_name]}"
         with PythonProcess(
             program, services.arguments(), environment=screen | xdg_directories | settings

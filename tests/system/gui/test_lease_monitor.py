@@ -43,7 +43,8 @@ def test_monitor_emits_changed_for_each_change_of_license_source(
 ):
     """The child moves from a trial to a server seat, then borrows, extends and returns it.
 
-    It prints the lease's source on each ``changed`` signal; "loan" is a borrowed seat.
+    Its LeaseMonitor observes the lease or the whole client (``watched``). It prints the lease's
+    source on each ``changed`` signal; "loan" is a borrowed seat.
     """
     require_gui(binding)
     trial = local_license.write_trial("CAM", shipped=True)

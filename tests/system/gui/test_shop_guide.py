@@ -61,6 +61,10 @@ def test_publisher_guide_covers_trial_purchase_subscription_and_server(
     license_reports = []
 
     def run_application(_name):
+        """Run the guide's application with the next user step, and return the line it prints.
+
+        Also record that line, "<source> until <date>", as the license source and the days left.
+        """
         with PythonProcess(GUIDE_PROGRAM, '{"parent": "none"}', environment=environment) as child:
             dialog = DialogDriver(child, "Tk", user_environment)
             steps.pop(0)(dialog)

@@ -85,6 +85,10 @@ def start_subscriber(toolkit, user_environment, local_license):
     with ExitStack() as stack:
 
         def start_subscriber(scenario=""):
+            """Start an application whose stub shop sells a 30-day license, and return its driver.
+
+            ``scenario`` is Python code that it runs before acquiring the license.
+            """
             license_text = local_license.issue("F", days=30, vendor_string="Example Ltd")
             arguments = {
                 "feature": "F",
@@ -194,10 +198,16 @@ palclient.tk.may_open_reminder = lambda parent: (
 
 @pytest.mark.parametrize("toolkit", ["Tk"])
 def test_reminder_on_macos_waits_until_application_has_focus(start_subscriber):
+    """A declined renewal triggers a reminder on day 27 of the 30-day subscription.
+
+    The reminder must not interrupt a user who is working in another application.
+    """
     dialog = start_subscriber(
         f"{ACTIVATE_KEY_CODE}{IMITATE_MACOS_CODE}shop_response = card_declined"
     )
     dialog.child.wait_for_line("started")
+
+    # A second Tk root stands in for the other application.
     dialog.child.send_line("other = tk.Tk(); other.update(); other.focus_force()")
     dialog.wait_for_value("root.focus_get()", "None")
     # The reminder becomes due, but eight attempts in a row must not open it.

@@ -109,13 +109,17 @@ class MultiHostFakeTriad:
         heartbeat_s: float,
         directory: Path,
     ) -> None:
+        """Prepare a fake server on each of the first three machines, without starting them."""
         self.network = network
         self.ttl_s = default_ttl_s(heartbeat_s)
         machines = list(network.machines.values())[: len(ROLES)]
         self.servername = ",".join(f"{PORT}@{machine.name}" for machine in machines)
+
         license_file = directory / "license.dat"
         names = [(machine.name, PORT) for machine in machines]
         license_file.write_text(generate_license(names, features, primary_is_master=True), "ascii")
+
+        # The servers share a license and a secret, but each has its own state directory.
         command = [sys.executable, "-m", "fakeserver", "--listen", "--license", str(license_file)]
         command += ["--heartbeat", f"{heartbeat_s:g}", "--state-dir"]
         secret = os.urandom(16).hex()

@@ -40,10 +40,10 @@ def run_episodes(seed: int, directory: Path) -> list[EpisodeResult]:
     return outcomes
 
 
-def test_network_faults_violate_no_guarantee(
+def test_network_faults_never_lose_or_double_grant_seats(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """No seat is lost or granted twice while servers fail and packets are dropped (G1 to G4).
+    """Run random episodes in which servers fail and packets are dropped.
 
     Set the SEED environment variable to run other episodes. Resource growth is not checked, because
     a server keeps a connection for minutes after the firewall has dropped it.

@@ -118,6 +118,10 @@ def test_client_keeps_seats_when_connections_silently_break(
     connections: int,
     max_failed_attempts: int,
 ) -> None:
+    """A client holds ``seats`` seats and ``connections`` open connections when ``fault`` strikes.
+
+    Packets then vanish without an error. Renewals must recover within ``max_failed_attempts``.
+    """
     arguments = (triad.servername, f"{seats}", f"{connections}", f"{triad.ttl_s}")
     command_prefix = triad.network.machines["pc1"].command()
     with PythonProcess(

@@ -18,10 +18,14 @@ pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(600)]
 
 
 def test_unlisted_source_address_is_reported_and_fixed_by_hosts_entry(tmp_path):
-    """Each machine sends from a second address, which etcd rejects until the name has it too."""
+    """etcd rejects a peer whose source address is not among those that its name resolves to.
+
+    Each machine here sends from a second address, which is missing from the hosts files at first.
+    """
     if reason := namespace_skip_reason() or ("" if ETCD else "needs etcd"):
         pytest.skip(reason)
     with create_network("lic1", "lic2", "lic3") as virtual_network, ExitStack() as stack:
+        # Create a license and etcd certificates for fully qualified names.
         machines = list(virtual_network.machines.values())
         lines = [f"SERVER {host.name}.example. ANY 27000" for host in machines]
         lines += ["VENDOR dotted", "FEATURE F dotted 1.0 permanent 5 SIGN=0123ABCD", ""]
@@ -39,6 +43,8 @@ def test_unlisted_source_address_is_reported_and_fixed_by_hosts_entry(tmp_path):
         source_entries = [
             (f"{SUBNET_PREFIX}{number}", names[host]) for number, host in enumerate(machines, 11)
         ]
+
+        # Give each machine its second address as the default source, and start its server.
         servers = []
         for role, machine, (address, _) in zip(ROLES, machines, source_entries, strict=True):
             machine.write_hosts(listed_entries)
@@ -54,6 +60,7 @@ def test_unlisted_source_address_is_reported_and_fixed_by_hosts_entry(tmp_path):
                 "dev",
                 machine.name,
             )
+
             arguments = "run", "--license", license_file, "--state-dir", ".", "--with-etcd"
             command = machine.command(sys.executable, "-m", "palserver", *arguments, "--node", role)
             server = RestartableProcess(command, tmp_path / role)
@@ -67,6 +74,7 @@ def test_unlisted_source_address_is_reported_and_fixed_by_hosts_entry(tmp_path):
             assert all(server.is_running for server in servers), outputs
             return "".join(outputs)
 
+        # The log names the rejected addresses, and no master is elected ("CONNECTED").
         rejected = f"{source_entries[1][0]}, {source_entries[2][0]}"
         cause = f"lic1.example. is rejecting connections from {rejected}"
         wait_until(lambda: cause in server_output(), "the cause is named", TIMEOUT_S)

@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.real]
 
 
 def test_failover_works_without_name_resolution(tmp_path: Path) -> None:
-    """The DNS server may have been running on the failed master's machine (T4)."""
+    """The DNS server may have been running on the failed master's machine."""
     if reason := namespace_skip_reason():
         pytest.skip(reason)
     with (

@@ -66,7 +66,10 @@ class HostCommandRunner:
         stack.callback(self.for_each_process, RestartableProcess.kill)
 
     def run(self, script):
-        """Run a shell script on this host, and return its output. It must succeed."""
+        """Run a shell script on this host, and return its output. It must succeed.
+
+        The host's own directory stands in for /etc/palserver.
+        """
         result = subprocess.run(
             self.machine.command("sh", "-ec", script.replace("/etc/palserver", ".")),
             cwd=self.directory,
@@ -151,13 +154,18 @@ def hosts(tmp_path, start_command):
             name: HostCommandRunner(machine, tmp_path / name, stack)
             for name, machine in virtual_network.machines.items()
         }
+
+        # pc1 is both the client and the license publisher.
         (ini,) = (block.text for block in BLOCKS if block.kind == "ini")
         (hosts["pc1"].directory / "palclient.ini").write_text(ini, "ascii")
         hosts["pc1"].run("palclient license keygen publisher.pem")
+
         for name, machine in virtual_network.machines.items():
             # As on Debian, a machine's own name is a loopback address.
             others = [entry for entry in virtual_network.addresses() if entry[1] != name]
             machine.write_hosts([("127.0.1.1", name), *others])
+
+        # Set up each server with the guide's commands.
         certificates = issue_license(hosts, ORIGINAL_SERVERS, start_command)
         for name in reversed(ORIGINAL_SERVERS):
             hosts[name].set_up(certificates, guide_block(start_command))
@@ -189,6 +197,7 @@ def wait_until_served(client, master, seats=1, **states):
 
 
 def test_seat_survives_killing_freezing_or_unplugging_any_machine(hosts):
+    # Pairs of functions that inject a fault and undo it.
     faults = [
         (
             lambda host: host.for_each_process(RestartableProcess.kill),
@@ -199,11 +208,15 @@ def test_seat_survives_killing_freezing_or_unplugging_any_machine(hosts):
     ]
     with seat_holder(hosts) as client:
         wait_until_served(client, master="lic1", lic2="standby", lic3="standby")
+
+        # The healthy triad's status matches the output shown in the guide.
         status = guide_block("palclient status")
         # On a busy machine there may have been another election.
         assert (
             re.sub(r"term \d+", "term 1", hosts["pc1"].run(status.text)) == status.expected_output
         )
+
+        # lic1 is the master whenever it is up.
         for inject, restore in faults:
             for name in ORIGINAL_SERVERS:
                 inject(hosts[name])
@@ -219,7 +232,10 @@ def test_seat_survives_killing_freezing_or_unplugging_any_machine(hosts):
 def test_seat_survives_replacing_dead_machine_and_losing_another(
     hosts, start_command, join_command
 ):
-    """The running application knows only the original server names."""
+    """Follow the guide's replacement steps while an application knows only the original servers.
+
+    The two commands select the guide's code blocks for either managed or external etcd.
+    """
     join_block = guide_block(join_command)
     with seat_holder(hosts) as old_client:
         wait_until_served(old_client, master="lic1", lic2="standby", lic3="standby")
@@ -242,6 +258,7 @@ def test_seat_survives_replacing_dead_machine_and_losing_another(
                 hosts[name].launch(join_block.text.replace("\\\n", "").splitlines()[-1])
                 wait_until_served(old_client, master="lic2", lic3="standby")
 
+        # Point the client's INI file at the new servers, then kill the current master.
         hosts["pc1"].run(guide_block("palclient redirect").text)
         with seat_holder(hosts) as new_client:
             wait_until_served(new_client, master="lic2", seats=2, lic3="standby", lic4="standby")

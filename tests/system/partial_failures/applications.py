@@ -41,8 +41,10 @@ def main(servers, seats):
     """Hold ``seats`` seats. Every second, try a new checkout and report the state of the leases."""
     clients = [Client(servers, reacquire="never", timeout=60) for _ in range(seats)]
     leases = [client.checkout("POOL") for client in clients]
+    # Keep requesting one more seat from the full pool, to detect double grants.
     if leases:
         threading.Thread(target=compete, args=[servers], daemon=True).start()
+
     for _ in range(MAX_RUN_TIME_S):
         threading.Thread(target=run_new_application, args=[servers], daemon=True).start()
         now = time.monotonic()

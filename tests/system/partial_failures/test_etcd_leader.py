@@ -53,17 +53,24 @@ def test_no_transfer_while_triad_has_quorum(triad, watch):
     assert triad.count_leader_transfers() == transfers
 
 
-def test_no_transfer_while_peers_are_frozen_stopped_or_starting(triad):
+def test_etcd_leadership_stays_while_peers_are_frozen_or_restarting(triad):
+    """A server without a quorum gives up etcd's leadership only if that can restore the quorum.
+
+    Here the peers themselves are down, so a transfer would not help.
+    """
     triad.start()
     triad.move_etcd_leader(triad.primary)
     peers = triad.secondary, triad.tertiary
+
     for peer in peers:
         peer.pause()  # Its etcd member keeps running.
     wait_for_quorum_loss(triad.primary)
     time.sleep(QUIET_PERIOD_S)
+
     for peer in peers:
         peer.power_off()
     time.sleep(QUIET_PERIOD_S)
+
     for peer in peers:
         peer.restart()
     triad.wait_for_states("master", "standby", "standby")
@@ -82,6 +89,7 @@ def test_servers_without_peers_do_not_pass_leadership_around(triad):
 
 
 def start_external_member(triad, server):
+    """Start an etcd member on a server's machine as an administrator would, outside palserver."""
     directory = server.directory / "external"
     member = RestartableProcess(
         server.machine.command(ETCD, "--config-file", "etcd.yaml"), directory

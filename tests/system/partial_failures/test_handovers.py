@@ -26,6 +26,10 @@ def test_master_hands_over_when_clients_cannot_reach_it(triad, watch):
 
 
 def test_etcd_leader_hands_over_when_peers_cannot_reach_it(triad, watch):
+    """The secondary's etcd member accepts no connections, so as leader it stalls the others.
+
+    Its server must notice this and transfer the leadership, so that checkouts continue.
+    """
     triad.secondary.filter_packets(f"{TO_ETCD_PORTS} drop")
     triad.start()
     workload = Workload(triad)

@@ -81,6 +81,10 @@ FAULTS = {
 @pytest.mark.parametrize("role", ["master", "standby"])
 @pytest.mark.parametrize("name", FAULTS)
 def test_triad_survives_fault(triad, watch, name, role):
+    """Inject the fault ``name`` on the master or a standby while clients are using the triad.
+
+    That machine is also made the etcd leader, which is the worst case.
+    """
     fault = FAULTS[name]
     server = triad.primary if role == "master" else triad.secondary
     if fault.prepare:

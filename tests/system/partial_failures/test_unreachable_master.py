@@ -41,6 +41,10 @@ def current_term(triad):
 
 
 def test_installed_application_keeps_seat_through_handover_and_failback(triad, wheel, tmp_path):
+    """A firewall blocks the primary (lic1), which hands over to lic2 until it is reachable again.
+
+    The application prints its master's host name: once, or every second with ``--hold``.
+    """
     installed = install_wheel(wheel, frozenset({""}), tmp_path)
     command = str(installed.scripts_dir / "python"), "-I", "-c", APPLICATION, SERVERNAME
     first_pc, second_pc = triad.clients
@@ -54,13 +58,15 @@ def test_installed_application_keeps_seat_through_handover_and_failback(triad, w
         return holder.output.endswith(f"{host}\n")
 
     wait_for(lambda: holds_seat_at("lic1"), "the first application has a seat")
+
     triad.primary.filter_packets(f"{TO_LICENSE_PORT} drop")
-    # Its renewal is the only traffic so far.
+    # The holder's renewal is the only client traffic, and must trigger the handover.
     wait_for(lambda: holds_seat_at("lic2"), "it renews at the secondary")
     assert second_pc.run(*command) == "lic2\n"
     assert STEPPED_ASIDE in str(triad.secondary.status()["warnings"])
 
     triad.primary.open_firewall()
+    # The primary becomes master again only after an application has connected to it.
     second_pc.run(*command)
     triad.wait_for_states("master", "standby", "standby")
     wait_for(lambda: holds_seat_at("lic1"), "it renews at the primary")
@@ -76,11 +82,16 @@ def test_older_clients_trigger_handover_when_master_is_unreachable(triad, watch)
 
 
 def test_primary_fails_back_once_with_port_closed_between_servers(triad, watch):
+    """Some sites open the license port only to clients.
+
+    The servers then cannot probe each other, which must not prevent or repeat the failback.
+    """
     for server in triad.servers:
         block_license_port(server, *(peer.machine for peer in triad.servers))
     triad.start()
     workload = Workload(triad)
     term = current_term(triad)
+
     triad.primary.stop()
     wait_for(triad.secondary.is_master, "the secondary takes over")
     triad.primary.restart()
@@ -116,7 +127,10 @@ def test_master_behind_tcp_proxy_stays_until_its_proxy_fails(triad, watch):
 
 @pytest.mark.parametrize("ttl_s", [60])
 def test_master_does_not_hand_over_to_older_secondary(triad):
-    """Release 0.8.0 does not report stranded clients, but it still takes over after a crash."""
+    """A handover needs the standby to report the clients that cannot reach the master.
+
+    Release 0.8.0 does not report them, but it still takes over after a crash.
+    """
     triad.secondary.environment["PYTHONPATH"] = str(release_source(RELEASE_0_8_0).directory)
     triad.start()
     assert "palserver/0.8.0" in triad.secondary.output
@@ -141,14 +155,20 @@ def test_one_blocked_client_does_not_move_master(triad, watch):
     assert current_term(triad) == term
 
 
-def test_handover_for_one_client_is_undone_if_it_strands_others(triad):
-    """pc2 cannot reach the primary, and pc1, which starts later, cannot reach the secondary."""
+def test_handover_for_one_client_is_undone_if_it_locks_out_others(triad):
+    """A master that no client can reach hands over its role, which must not lock out others.
+
+    pc2 cannot reach the primary, and pc1, which starts later, cannot reach the secondary.
+    """
     block_license_port(triad.secondary, triad.clients[0])
     block_license_port(triad.primary, triad.clients[1])
     triad.start()
     term = current_term(triad)
+
     Workload(triad, host="pc2", seats=0)
     wait_for(triad.secondary.is_master, "the only client moves the master")
+
+    # Starting pc1's applications causes a second handover, back to the primary.
     Workload(triad).watch().assert_served(MAX_GAP_S)
     assert triad.primary.is_master()
     assert current_term(triad) == term + 2

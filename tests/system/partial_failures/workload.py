@@ -46,6 +46,10 @@ class Workload:
     def __init__(
         self, triad, *, host="pc1", source=CURRENT_SOURCE, servers=SERVERNAME, seats=POOL_SEATS
     ):
+        """Start the client applications on ``host``, and wait for their first checkout attempt.
+
+        They hold ``seats`` seats, and import palclient from the source tree ``source``.
+        """
         self._ttl_s = triad.ttl_s
         script = Path(__file__).with_name("applications.py")
         command = triad.network.machines[host].command(sys.executable, script, servers, seats)

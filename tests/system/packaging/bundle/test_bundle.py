@@ -74,7 +74,11 @@ def test_bundled_palserver_and_palclient_start(bundle):
 
 
 @needs_linux("the commands of the page")
-def test_server_guide_works_with_bundled_executables(bundle, tmp_path):
+def test_bundle_runs_server_guide_and_is_isolated_from_host(bundle, tmp_path):
+    """Run the server guide's commands with the bundled executables.
+
+    The bundle must neither load the host's Python nor leak its libraries to child processes.
+    """
     with ExitStack() as stack:
         guide_runner = DocumentedCommandRunner(bundle, tmp_path, stack)
         follow_and_check_server_guide(guide_runner)
@@ -108,10 +112,13 @@ def test_palserver_finds_etcd_in_bundle_directory(bundle, tmp_path):
     run_without_python(bundle / "palserver", "etcd-certificates", "--license", tmp_path, tmp_path)
     flags = "--license", tmp_path, "--state-dir", tmp_path, "--node", "primary", "--with-etcd"
 
-    if (bundle / "etcd").exists():  # make test-bundle ETCD=PATH
+    if (bundle / "etcd").exists():
+        # The bundle was built with etcd (make test-bundle ETCD=PATH). Check it, then remove it.
         assert "Would serve" in run_without_python(bundle / "palserver", "check", *flags)
         assert "\netcd 3." in (bundle / "licenses" / "INDEX.txt").read_text("utf-8")
         (bundle / "etcd").unlink()
+
+    # The check fails without etcd, and passes once the bundle has an executable of that name.
     assert f"not found in {bundle} or" in run_without_python(
         bundle / "palserver", "check", *flags, exit_code=2
     )
@@ -121,12 +128,14 @@ def test_palserver_finds_etcd_in_bundle_directory(bundle, tmp_path):
 
 @pytest.mark.skipif(sys.platform != "win32", reason="Windows only: its service")
 def test_bundled_windows_service_serves_and_keeps_seats_on_reinstall(bundle, tmp_path):
-    """Needs administrator rights."""
+    """Install, use, reinstall and remove the Windows service. This needs administrator rights."""
     palserver = bundle / "palserver.exe"
     palclient = bundle / "palclient.exe"
     site_dir = tmp_path / "site"
     protocol_client = ProtocolClient(free_ports(1)[0])
     name = f"v{uuid.uuid4().hex[:9]}"
+
+    # Create the server's key, and issue a license for it.
     run_without_python(palserver, "init", site_dir, "--name", HOST, "--port", protocol_client.port)
     key, license_text = issue_requested_license(site_dir / "request.json", name)
     (site_dir / "license.dat").write_text(license_text)
@@ -134,6 +143,7 @@ def test_bundled_windows_service_serves_and_keeps_seats_on_reinstall(bundle, tmp
     install_command = "service", "--install", "--name", name, "--license", site_dir, *state_flags
 
     try:
+        # The service serves the bundled client, plain HTTP clients and the web console.
         run_without_python(palserver, *install_command)
         exec_command = (
             "exec",
@@ -149,11 +159,13 @@ def test_bundled_windows_service_serves_and_keeps_seats_on_reinstall(bundle, tmp
         grant = protocol_client.checkout(feature="SKETCH").body
         assert "SKETCH" in ConsoleClient(protocol_client).get("/").body
 
+        # After a second installation, the seat is still held and admin commands still work.
         run_without_python(palserver, *install_command)
         assert protocol_client.renews(grant["id"])
         assert json.loads(run_without_python(palserver, "reread", "--json", *state_flags))
     finally:
         output = run_without_python(palserver, "service", "--uninstall", "--name", name)
+
     assert "Removed" in output
     with pytest.raises(ConnectionError):
         protocol_client.connect()

@@ -124,6 +124,9 @@ def wait_for_service(guest):
 def test_service_installed_by_guide_keeps_seats_across_reboot_and_crash(guest):
     """The client runs outside the virtual machine, and verifies the server's signatures."""
     guide_blocks = blocks(ROOT / "docs/howto/run-a-server.md")[EVALUATION_BLOCK_COUNT:]
+
+    # On a machine without Python, the guide's first block unpacks the bundle and requests a
+    # license. The second installs the service.
     guest.run("! command -v python3")
     guest.run(guide_blocks[0].text)
     key, license_text = issue_requested_license(
@@ -138,11 +141,13 @@ def test_service_installed_by_guide_keeps_seats_across_reboot_and_crash(guest):
     grant = client.checkout(feature="SKETCH").body
 
     guest.send("systemctl reboot")
+    # Wait for the guest to boot.
     guest.read_output()
     assert sorted(wait_for_service(guest)) == ["NRestarts=0", "User=palserver"]
     assert client.renews(grant["id"])
     guest.run("systemctl reload palserver")
 
+    # systemd restarts a crashed server.
     guest.run("systemctl kill --signal KILL palserver")
     assert "NRestarts=1" in wait_for_service(guest)
     assert client.renews(grant["id"])

@@ -96,12 +96,14 @@ def test_frozen_server_trusts_system_cas_or_ssl_cert_file_for_etcd(tmp_path, mon
 
 @needs_posix("uvloop")
 def test_libuv_license_is_included_only_if_uvloop_is_bundled(tmp_path, monkeypatch):
+    """uvloop's extension module contains libuv, which has a license of its own."""
     import uvloop.loop
 
     # The package cache of a conda Python may belong to another user.
     monkeypatch.setattr("tools.bundle.licenses._list_conda", lambda: iter(()))
     uvloop_distribution = metadata.distribution("uvloop")
     monkeypatch.setattr(metadata, "distributions", lambda: [uvloop_distribution])
+    # idna stands in for PyInstaller, which is always looked up but may not be installed.
     monkeypatch.setattr(metadata, "distribution", lambda _: metadata.Distribution.from_name("idna"))
 
     assert "libuv" not in [package.name for package in find_packages([])]

@@ -83,6 +83,7 @@ def frozen_example(request, tmp_path_factory):
 def test_frozen_example_goes_from_trial_through_purchase_to_borrowed_seat(
     frozen_example, scale, local_license, tmp_path
 ):
+    """Click through the example's Windows executable under Wine, at a display scale of 1 or 2."""
     require_gui(None, "xdotool")
     toolkit, directory = frozen_example
     with virtual_screen(scale) as screen, run_shop_and_server(tmp_path, local_license) as services:
@@ -95,14 +96,18 @@ def test_frozen_example_goes_from_trial_through_purchase_to_borrowed_seat(
             "NO_PROXY": "127.0.0.1",
             "WIN_PD_OVERRIDE_LOCAL_APPDATA": to_wine_path(home),
         }
+
+        # Restart Wine on the virtual screen.
         run_in_wine("screen", environment=environment)
         relay_arguments = (str(WINE), to_wine_path(directory / "sketch.exe"), services.arguments())
         # Wine discards the clipboard when its last program exits.
         idle_program = subprocess.Popen(
             [WINE, "python", "-c", "import time; time.sleep(1800)"], env=os.environ | environment
         )
+
         try:
             with PythonProcess(RELAY_PROGRAM, *relay_arguments, environment=environment) as child:
+                # A windowed executable has no stdout, so the relay forwards its I/O over a socket.
                 assert child.wait_for_line("console") == "console None"
                 buy_license_and_borrow_seat(
                     DialogDriver(child, toolkit, screen, f"Windows-{toolkit}-x{scale}"), services
