@@ -88,6 +88,7 @@ def strip_volatile_fields(body: object) -> object:
 
 
 def test_mock_responses_match_those_of_running_master() -> None:
+    """The in-memory handler from ``fakeserver.answer`` must behave like a FakeTriad over HTTP."""
     mock = httpx.MockTransport(fakeserver.answer({"X": 2}, ttl_s=30.0))
     with FakeTriad(features={"X": 2}, ttl_s=30.0, in_process=True) as triad:
         master = triad.wait_until_serving()
@@ -101,6 +102,7 @@ def test_mock_responses_match_those_of_running_master() -> None:
 
 
 def test_mock_responses_are_deterministic() -> None:
+    """Two mock masters from ``fakeserver.answer`` return identical bytes for the same requests."""
 
     def query_new_mock() -> list[bytes]:
         transport = httpx.MockTransport(fakeserver.answer({"X": 2}))
@@ -113,6 +115,7 @@ def test_mock_responses_are_deterministic() -> None:
 
 
 def test_client_checks_out_and_checks_in_through_mock() -> None:
+    """``fakeserver.answer`` returns a handler that acts as a master, here with one seat of X."""
     transport = httpx.MockTransport(fakeserver.answer({"X": 1}, ttl_s=5.0))
     with Client("27000@anywhere.example", transport=transport) as client:
         lease = client.checkout("X")
@@ -122,11 +125,14 @@ def test_client_checks_out_and_checks_in_through_mock() -> None:
         [pool] = client.usage()
         assert pool.in_use == 1
         assert pool.total == 1
+
+        # The check-in makes the seat available again.
         lease.checkin()
         client.checkout("X", wait=5.0).checkin()
 
 
 def test_servers_argument_makes_first_server_master_of_triad() -> None:
+    """Given three servers, the mock from ``fakeserver.answer`` responds for all of them."""
 
     async def main() -> None:
         transport = httpx.MockTransport(fakeserver.answer({"X": 1}, servers=SERVERS))
@@ -151,6 +157,7 @@ def test_standby_redirects_long_poll_to_master_immediately() -> None:
 
 
 def test_concurrent_checkouts_get_unique_sequence_numbers() -> None:
+    """The mock master from ``fakeserver.answer`` must be thread-safe."""
     handler = fakeserver.answer({"X": 300})
 
     def check_out(number: int) -> object:
@@ -197,6 +204,10 @@ def test_paginated_usage_report_lists_all_holders() -> None:
 
 
 def test_borrowing_period_starts_at_current_time(monkeypatch, tmp_path):
+    """The mock master from ``fakeserver.answer`` has a fixed date until a seat is borrowed.
+
+    It must then jump to the real time, because the client checks the expiry with its own clock.
+    """
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     monkeypatch.setenv("WIN_PD_OVERRIDE_LOCAL_APPDATA", str(tmp_path))
     transport = httpx.MockTransport(fakeserver.answer({"X": 1, "Y": 1}))
@@ -206,7 +217,7 @@ def test_borrowing_period_starts_at_current_time(monkeypatch, tmp_path):
             remaining = lease.borrowed_until - datetime.now(UTC)
         assert timedelta(minutes=55) < remaining < timedelta(minutes=61)
         client.return_borrowed("X")
-        # The change of date must not expire the lease for Y.
+        # X is free again, and the jump in time has not expired the lease for Y.
         assert [pool.in_use for pool in client.usage()] == [0, 1]
 
 
@@ -214,10 +225,13 @@ def test_renewal_thread_works_when_sockets_are_forbidden(monkeypatch):
     """``pytest --disable-socket`` raises a RuntimeError for every new socket."""
     socketpair = Mock(side_effect=RuntimeError("A test tried to use socket.socket."))
     monkeypatch.setattr(socket, "socketpair", socketpair)
+    # An in-memory master with one seat of X.
     transport = httpx.MockTransport(fakeserver.answer({"X": 1}, ttl_s=3600))
     with Client("27000@a", transport=transport) as client:
         lease = client.checkout("X")
         wait_until(lambda: socketpair.called, "the renewal thread waits")
         lease.checkin(wait=False)
         wait_until(lambda: client.usage()[0].in_use == 0, "the background check-in")
+
+    # The thread does not keep trying to create sockets.
     assert socketpair.call_count == 1

@@ -84,7 +84,8 @@ def test_client_and_server_loops_communicate_on_one_thread() -> None:
     listening = threading.Event()
     responses: list[bytes] = []
 
-    async def serve() -> None:
+    async def echo_one_line_in_upper_case() -> None:
+        """Publish the listening address, serve one client, and record the thread that served it."""
         responded = asyncio.Event()
 
         async def handle_client(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -110,7 +111,7 @@ def test_client_and_server_loops_communicate_on_one_thread() -> None:
 
     with running_scheduler() as scheduler:
         loops = [
-            BackgroundEventLoop(scheduler, serve()),
+            BackgroundEventLoop(scheduler, echo_one_line_in_upper_case()),
             BackgroundEventLoop(scheduler, send_request()),
         ]
         for loop in loops:
@@ -127,6 +128,7 @@ def test_suspended_loop_defers_input_and_callbacks_until_resumed() -> None:
     receiver.setblocking(False)
 
     async def receive_or_sleep(name: str) -> None:
+        """Record socket input in the loop named "held". In any other, sleep and record the name."""
         if name == "held":
             calls.append((await asyncio.get_running_loop().sock_recv(receiver, 10)).decode())
         else:
@@ -138,6 +140,8 @@ def test_suspended_loop_defers_input_and_callbacks_until_resumed() -> None:
         suspended_loop.suspend()
         sender.send(b"late")
         suspended_loop.scheduled.loop.call_soon_threadsafe(calls.append, "called")
+
+        # Another loop runs to completion, while the suspended one handles nothing.
         running_loop = BackgroundEventLoop(scheduler, receive_or_sleep("other"))
         running_loop.wait()
         assert calls == ["other"]
@@ -340,9 +344,12 @@ def test_wait_and_close_do_not_block_on_scheduler_thread(caplog: pytest.LogCaptu
     scheduler.start()
     wait_results: list[bool] = []
     closed = OneShotEvent()
+
+    # On the scheduler's own thread, wait for an event that is never set, then close.
     scheduler.enqueue(lambda: wait_results.append(scheduler.wait(OneShotEvent(), TIMEOUT_S)))
     scheduler.enqueue(scheduler.close)
     scheduler.call_soon(closed.set)
+
     assert closed.wait(TIMEOUT_S)
     scheduler._thread.join(TIMEOUT_S)
     assert wait_results == [False]

@@ -47,6 +47,8 @@ def find_local_server(
 def test_local_server_line_is_found_by_address_and_host_id(
     tmp_path: Path, hostid: str, node: str | None
 ) -> None:
+    """Only the second SERVER line matches this machine, with or without ``--node secondary``."""
+    # A license file lists several host IDs in one quoted field.
     if " " in hostid:
         hostid = f'"{hostid}"'
     servers = (

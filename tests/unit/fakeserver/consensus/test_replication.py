@@ -55,7 +55,11 @@ def test_rejected_initial_append_is_resent_only_after_heartbeat() -> None:
 def test_follower_behind_retained_operations_must_fetch_snapshot(
     missed_count: int, *, is_retained: bool
 ) -> None:
-    """Instead of operations, it gets the master's log history (lineage), which starts a fetch."""
+    """The master retains only its latest operations, and resends those that a follower missed.
+
+    A follower that is further behind gets no operations (``base_op == op``). It gets the master's
+    log history (lineage) instead, which makes it fetch a snapshot.
+    """
     replicator = make_replicator()
     assert SECONDARY in dict(replicator.collect_due_appends(now=0.0))
     replicator.on_append_response(

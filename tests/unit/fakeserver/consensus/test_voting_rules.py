@@ -60,6 +60,7 @@ def decide_vote(
 
 
 def granted_vote(sender: Role, *, early: bool = False) -> VoteResponse:
+    """Return a vote granted for term 6. An ``early`` one was cast during the startup delay."""
     return VoteResponse(
         sender=sender,
         cluster="c1",
@@ -192,13 +193,17 @@ def test_master_lease_expires_before_failover_despite_clock_drift() -> None:
 
 
 def start_candidacy() -> tuple[ElectionManager, DurableState]:
-    """Make the secondary start an election for term 6 at time 100."""
+    """Make the secondary start an election for term 6 at time 100.
+
+    Return its election manager and its persistent state.
+    """
     durable = DurableState(
         InMemoryTriad().hosts[SECONDARY].config, DiskImage(), failover_s=FAILOVER_S, now=90.0
     )
     election = ElectionManager(SECONDARY, durable, heartbeat_s=0.1, failover_s=FAILOVER_S)
     detector = create_failure_detector(SECONDARY, 0.1, FAILOVER_S)
     election.highest_seen_term = 5
+    # Any recent message from the tertiary gives it the quorum that a candidate needs.
     election.start_election_if_due(
         detector.with_message(granted_vote(TERTIARY), 99.9, is_response=True), 100.0
     )

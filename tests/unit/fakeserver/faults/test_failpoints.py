@@ -16,7 +16,10 @@ from palserver.model.seats import (
 
 
 def test_after_persist_failpoint_ignores_writes_of_election() -> None:
-    """It targets the write of a grant, but a new master's first write looks the same."""
+    """This failpoint crashes a master between storing a grant and replicating it.
+
+    A new master's first log write looks the same, but must not trigger it.
+    """
     grant = SeatGrant(id="a", version="0", count=1, holder_json="{}", ttl_s=1.0, granted_at=0.0)
     log_write = AppendRecords(
         records=(

@@ -47,7 +47,8 @@ def test_emfile_evicts_idle_connections_then_sends_overload_response(
     The listener must not spin: each failure closes an idle connection or rejects the client.
     """
 
-    async def main() -> None:
+    async def connect_while_out_of_file_descriptors() -> None:
+        """Check that idle connections are evicted before the client is rejected as "busy"."""
         sock = DescriptorStarvedSocket()
         evictions = list[int]()
 
@@ -72,17 +73,18 @@ def test_emfile_evicts_idle_connections_then_sends_overload_response(
             writer.close()
 
         assert len(evictions) == (3 if has_idle_connections else 0)
+        # One failed accept per eviction, and one that leads to the rejection.
         assert sock.failed_accepts == (4 if has_idle_connections else 1)
         assert listener._spare_fd is not None
         listener.close()
 
-    asyncio.run(main())
+    asyncio.run(connect_while_out_of_file_descriptors())
 
 
 def test_accepts_per_loop_iteration_are_limited() -> None:
     """A burst of connections must not delay heartbeats."""
 
-    async def main() -> None:
+    async def connect_in_burst_and_check_batch_sizes() -> None:
         accepted = list[int]()
         sock = bind_socket("127.0.0.1", 0)
 
@@ -111,7 +113,7 @@ def test_accepts_per_loop_iteration_are_limited() -> None:
         for client in clients:
             client.close()
 
-    asyncio.run(main())
+    asyncio.run(connect_in_burst_and_check_batch_sizes())
 
 
 def test_accepted_socket_has_tcp_keepalive() -> None:

@@ -31,7 +31,8 @@ def run_with_stub_dns(scenario: Callable[[PendingLookups], Awaitable[None]]) -> 
 def test_lookup_survives_canceled_caller_and_is_reused() -> None:
     """Otherwise a lookup that takes longer than the caller's timeout could never succeed."""
 
-    async def scenario(lookups: PendingLookups) -> None:
+    async def cancel_first_of_two_callers(lookups: PendingLookups) -> None:
+        """Check that the second caller gets the result of the DNS lookup that the first started."""
         resolver = PeerResolver("lic1")
         first_caller = asyncio.create_task(resolver.resolve())
         lookup = await lookups.get()
@@ -42,13 +43,13 @@ def test_lookup_survives_canceled_caller_and_is_reused() -> None:
         assert await second_caller == ["192.0.2.1"]
         assert lookups.empty()
 
-    run_with_stub_dns(scenario)
+    run_with_stub_dns(cancel_first_of_two_callers)
 
 
 def test_cached_address_is_used_while_refreshing_in_background() -> None:
     """Only the first connection waits for DNS, but a changed address is still picked up."""
 
-    async def scenario(lookups: PendingLookups) -> None:
+    async def resolve_while_address_changes(lookups: PendingLookups) -> None:
         resolver = PeerResolver("lic1")
         first_caller = asyncio.create_task(resolver.resolve())
         (await lookups.get()).set_result("192.0.2.1")
@@ -57,4 +58,4 @@ def test_cached_address_is_used_while_refreshing_in_background() -> None:
         await asyncio.sleep(0)
         assert await resolver.resolve() == ["192.0.2.2"]
 
-    run_with_stub_dns(scenario)
+    run_with_stub_dns(resolve_while_address_changes)

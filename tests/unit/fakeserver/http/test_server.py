@@ -114,7 +114,7 @@ async def running_server(endpoint: StubEndpoint) -> AsyncIterator[tuple[HttpServ
 def test_expect_100_continue_gets_interim_response() -> None:
     """Otherwise curl waits a second before sending the body (RFC 9110, 10.1.1)."""
 
-    async def main() -> None:
+    async def send_body_after_interim_response() -> None:
         async with running_server(endpoint := StubEndpoint()) as (_, connect):
             client = await connect()
             head = f"POST /v1/returns HTTP/1.1|host: [::1]|content-length: {len(BODY)}"
@@ -131,13 +131,14 @@ def test_expect_100_continue_gets_interim_response() -> None:
             client.send("GET /v1/status HTTP/1.1|host: [::1]")
             assert await client.read_status() == 200
 
-    asyncio.run(main())
+    asyncio.run(send_body_after_interim_response())
 
 
 def test_oversized_body_is_rejected_before_it_is_sent() -> None:
     """RFC 9110, 10.1.1: the client may still send the body, so the connection is closed."""
 
-    async def main() -> None:
+    async def announce_oversized_body() -> None:
+        """Send only the headers, and expect a 413 that names the node, followed by EOF."""
         async with running_server(StubEndpoint()) as (_, connect):
             client = await connect()
             client.send(
@@ -149,7 +150,7 @@ def test_oversized_body_is_rejected_before_it_is_sent() -> None:
             assert problem["role"] == "primary"
             assert await client.read_until_eof() == b""
 
-    asyncio.run(main())
+    asyncio.run(announce_oversized_body())
 
 
 def test_body_beyond_discard_limit_closes_connection(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -157,7 +158,7 @@ def test_body_beyond_discard_limit_closes_connection(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(messages, "MAX_DISCARD_BYTES", 100_000)
     chunk = b"10000\r\n" + b" " * 0x10000 + b"\r\n"
 
-    async def main() -> None:
+    async def send_oversized_chunked_body() -> None:
         async with running_server(StubEndpoint()) as (_, connect):
             client = await connect()
             client.send(
@@ -167,7 +168,7 @@ def test_body_beyond_discard_limit_closes_connection(monkeypatch: pytest.MonkeyP
             assert status == 413
             assert headers["connection"] == "close"
 
-    asyncio.run(main())
+    asyncio.run(send_oversized_chunked_body())
 
 
 @pytest.mark.parametrize(
@@ -175,7 +176,7 @@ def test_body_beyond_discard_limit_closes_connection(monkeypatch: pytest.MonkeyP
 )
 def test_non_persistent_request_gets_connection_close(head: str) -> None:
 
-    async def main() -> None:
+    async def expect_close_after_response() -> None:
         async with running_server(StubEndpoint()) as (_, connect):
             client = await connect()
             client.send(head)
@@ -184,27 +185,27 @@ def test_non_persistent_request_gets_connection_close(head: str) -> None:
             assert headers["connection"] == "close"
             assert await client.read_until_eof() == b""
 
-    asyncio.run(main())
+    asyncio.run(expect_close_after_response())
 
 
 def test_routing_decodes_path_and_ignores_query() -> None:
     """RFC 3986: some clients escape more characters than necessary."""
 
-    async def main() -> None:
+    async def request_percent_encoded_path() -> None:
         async with running_server(endpoint := StubEndpoint()) as (_, connect):
             client = await connect()
             client.send("GET /v1/stat%75s?x=1 HTTP/1.1|host: [::1]")
             assert await client.read_status() == 200
             assert endpoint.requests == [Status()]
 
-    asyncio.run(main())
+    asyncio.run(request_percent_encoded_path())
 
 
 @pytest.mark.parametrize("extra_header", ["", "|te: trailers"])
 def test_graceful_shutdown_completes_pending_requests(extra_header: str) -> None:
     """Meanwhile, idle connections are closed and new ones are refused."""
 
-    async def main() -> None:
+    async def shut_down_with_busy_and_idle_clients() -> None:
         async with running_server(endpoint := StubEndpoint()) as (server, connect):
             busy_client = await connect()
             idle_client = await connect()
@@ -214,6 +215,7 @@ def test_graceful_shutdown_completes_pending_requests(extra_header: str) -> None
             assert await idle_client.read_status() == 200
             await endpoint.request_pending.wait()
 
+            # The idle client is disconnected immediately, but the shutdown waits for the busy one.
             close_task = asyncio.create_task(server.close())
             assert await idle_client.read_until_eof() == b""
             late_connect = asyncio.create_task(connect())
@@ -221,6 +223,7 @@ def test_graceful_shutdown_completes_pending_requests(extra_header: str) -> None
             await asyncio.wait([late_connect], timeout=0.05 if CONNECTION_REFUSED_DELAY_S else None)
             assert not close_task.done()
 
+            # Once the pending request has its response, the shutdown completes.
             endpoint.pending_responders[0](OK_RESPONSE)
             status, headers, body = await busy_client.read_response()
             assert status == 200
@@ -233,13 +236,13 @@ def test_graceful_shutdown_completes_pending_requests(extra_header: str) -> None
             with pytest.raises(ConnectionRefusedError):
                 await late_connect
 
-    asyncio.run(main())
+    asyncio.run(shut_down_with_busy_and_idle_clients())
 
 
 def test_shutdown_cancels_pending_request_after_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "SHUTDOWN_TIMEOUT_S", 0.01)
 
-    async def main() -> None:
+    async def close_server_with_pending_request() -> None:
         async with running_server(endpoint := StubEndpoint()) as (server, connect):
             client = await connect()
             # The stub leaves usage requests pending.
@@ -250,7 +253,7 @@ def test_shutdown_cancels_pending_request_after_timeout(monkeypatch: pytest.Monk
             assert server.connections == {}
             assert endpoint.cancel_count == 1
 
-    asyncio.run(main())
+    asyncio.run(close_server_with_pending_request())
 
 
 def test_error_response_is_sent_even_if_node_info_fails() -> None:
@@ -259,7 +262,7 @@ def test_error_response_is_sent_even_if_node_info_fails() -> None:
     def failing_node_info() -> dict[str, object]:
         raise codec.Refused("It halts.")
 
-    async def main() -> None:
+    async def request_unknown_path() -> None:
         endpoint = StubEndpoint()
         endpoint.node_info = failing_node_info
         async with running_server(endpoint) as (_, connect):
@@ -269,13 +272,14 @@ def test_error_response_is_sent_even_if_node_info_fails() -> None:
             assert status == 404
             assert "'/moon'" in str(problem["detail"])
 
-    asyncio.run(main())
+    asyncio.run(request_unknown_path())
 
 
 def test_disconnect_cancels_request_despite_trailing_data() -> None:
     """Data after a "Connection: close" request is discarded, so that EOF is still detected."""
 
-    async def main() -> None:
+    async def disconnect_after_trailing_data() -> None:
+        """Disconnect while a request is pending, and check that the server cancels it."""
         async with running_server(endpoint := StubEndpoint()) as (server, connect):
             client = await connect()
             # The stub leaves usage requests pending.
@@ -288,7 +292,7 @@ def test_disconnect_cancels_request_despite_trailing_data() -> None:
                 await asyncio.sleep(0)
             assert endpoint.cancel_count == 1
 
-    asyncio.run(main())
+    asyncio.run(disconnect_after_trailing_data())
 
 
 @pytest.mark.parametrize("grace_s, is_closed", [(3600.0, False), (0.0, True)])
@@ -298,20 +302,20 @@ def test_new_connection_is_not_evicted_during_grace_period(
     """Otherwise a client whose first request is in transit would see a connection reset."""
     monkeypatch.setattr(server, "FIRST_REQUEST_GRACE_S", grace_s)
 
-    async def main() -> None:
+    async def try_to_evict_new_connection() -> None:
         async with running_server(StubEndpoint()) as (http_server, connect):
             await connect()
             while not http_server.connections:  # noqa: ASYNC110 - there is no event to wait for
                 await asyncio.sleep(0)
             assert http_server._close_longest_idle() is is_closed
 
-    asyncio.run(main())
+    asyncio.run(try_to_evict_new_connection())
 
 
 def test_eviction_picks_longest_idle_and_spares_peer_and_busy_client() -> None:
     """A master that closed its peers' connections could be deposed."""
 
-    async def main() -> None:
+    async def evict_until_only_peer_and_busy_client_remain() -> None:
         async with running_server(endpoint := StubEndpoint()) as (server, connect):
             peer, busy, newer_idle, older_idle = [await connect() for _ in range(4)]
             # The stub leaves usage requests pending.
@@ -324,6 +328,7 @@ def test_eviction_picks_longest_idle_and_spares_peer_and_busy_client() -> None:
                 client.send("GET /v1/status HTTP/1.1|host: [::1]")
                 assert await client.read_status() == 200
 
+            # Each call returns whether it found a connection to close.
             assert server._close_longest_idle()
             assert await older_idle.read_until_eof() == b""
             assert server._close_longest_idle()
@@ -333,7 +338,7 @@ def test_eviction_picks_longest_idle_and_spares_peer_and_busy_client() -> None:
             endpoint.pending_responders[0](OK_RESPONSE)
             assert await busy.read_status() == 200
 
-    asyncio.run(main())
+    asyncio.run(evict_until_only_peer_and_busy_client_remain())
 
 
 def test_read_budget_limits_requests_per_loop_iteration(
@@ -343,7 +348,7 @@ def test_read_budget_limits_requests_per_loop_iteration(
     request = b"GET /v1/status HTTP/1.1\r\nhost: [::1]\r\n\r\n"
     monkeypatch.setattr(server, "READ_BUDGET_BYTES", 5 * len(request))
 
-    async def main() -> None:
+    async def send_burst_and_count_requests_per_iteration() -> None:
         async with running_server(endpoint := StubEndpoint()) as (http_server, connect):
             clients = [await connect() for _ in range(20)]
             while len(http_server.connections) < len(clients):  # noqa: ASYNC110 - no event exists
@@ -357,10 +362,11 @@ def test_read_budget_limits_requests_per_loop_iteration(
                 await asyncio.sleep(0)
                 running_totals.append(len(endpoint.requests))
 
+            # The read budget covers five requests per iteration.
             assert running_totals == [5, 10, 15, 20]
             assert [await client.read_status() for client in clients] == [200] * len(clients)
 
-    asyncio.run(main())
+    asyncio.run(send_burst_and_count_requests_per_iteration())
 
 
 def test_large_body_limit_applies_only_to_authenticated_peers() -> None:
@@ -390,11 +396,11 @@ def test_peer_check_ignores_non_host_subject_alt_names() -> None:
     hosts = (("DNS", "lic2.corp.example"), ("IP Address", "10.77.0.2"))
     names = (directory, ("email", "lic1.corp.example"), *hosts)
 
-    async def main() -> None:
+    async def check_which_hosts_are_peers() -> None:
         connection = HttpConnection(HttpServer(StubEndpoint()))
         connection.connection_made(asyncio.Transport({"peercert": {"subjectAltName": names}}))
         for host, is_peer in (("lic1.corp.example", False), ("lic2.corp.example", True)):
             authorizer = NodeRequestAuthorizer(peers={host})
             assert authorizer.is_peer((), connection._cert_names) is is_peer
 
-    asyncio.run(main())
+    asyncio.run(check_which_hosts_are_peers())

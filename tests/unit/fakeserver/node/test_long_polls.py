@@ -107,6 +107,7 @@ def test_no_master_with_quorum_is_reported_as_electing() -> None:
 
 
 def test_long_poll_of_disconnected_client_takes_no_seat() -> None:
+    """The client disconnects while its checkout waits (``park_s``) for the secondary's election."""
     triad = triad_with_crashed_primary()
     token = triad.send_request(SECONDARY, CHECKOUT, park_s=5, after_term=1)
     triad.disconnect_client(SECONDARY, token)
@@ -129,6 +130,7 @@ def test_stopping_node_fails_long_polls_with_503() -> None:
 
 
 def test_long_polls_are_served_in_arrival_order() -> None:
+    """Three checkouts each wait up to 5 s (``park_s``) at the secondary until it is elected."""
     triad = triad_with_crashed_primary()
     ids = ("one", "two", "three")
     tokens = [
@@ -167,7 +169,10 @@ def test_new_master_serves_long_polls_in_batches(
 
 
 def test_new_request_does_not_overtake_pending_long_polls() -> None:
-    """Both checkouts need the whole pool, and the first waits behind three batches of renewals."""
+    """Requests that waited for the election (``park_s``) are served first, in batches.
+
+    Both checkouts need the whole pool, and the first waits behind three batches of renewals.
+    """
     triad = triad_with_crashed_primary()
     for _ in range(3 * LONG_POLL_BATCH_SIZE):
         triad.send_request(SECONDARY, RENEWAL, park_s=5, after_term=1)

@@ -63,6 +63,7 @@ class PeerMessageRecorder:
     """Records all messages that the nodes of a triad send."""
 
     def __init__(self, triad: InMemoryTriad) -> None:
+        """Patch ``triad`` to record every request and response between its nodes."""
         self.messages: list[Message] = []
         send_request = triad._send_peer_request
         send_response = triad._send_peer_response
@@ -188,7 +189,10 @@ def test_wiped_node_receives_table_in_chunks_while_master_serves() -> None:
 
 
 def test_oversized_operation_is_replicated_in_chunks() -> None:
-    """Followers would reject a single oversized message on every retry."""
+    """A check-in of 250 IDs is one operation, but a message may hold only 7 records.
+
+    Followers would reject a single oversized message on every retry.
+    """
     triad = start_triad(chunk_size=7)
     message_log = PeerMessageRecorder(triad)
     token = triad.send_request(PRIMARY, Return(ids=tuple(map(make_checkout_id, range(250)))))
@@ -207,6 +211,7 @@ def test_checkout_of_more_than_10000_seats_is_denied() -> None:
     master = triad.advance_until_serving(1.0)
     response = triad.responses[triad.send_request(master, request)]
     assert response.status == 409
+    # -26 is the error code for requesting too many seats at once.
     assert response.body["code"] == -26
     assert "10000" in str(response.body["detail"])
 
@@ -219,16 +224,21 @@ def assert_replicas_consistent(triad: InMemoryTriad) -> None:
             continue
         durable = triad.node(role)._replica.durable
         if durable.last_applied > INITIAL_VERSION:
+            # Seats are compared by position and version, without the details of their grants.
             records = {
                 replace(record, grant=None) if isinstance(record, SeatRecord) else record
                 for record in durable.table.records()
             }
+            # The first node at each operation is the reference for the others.
             assert tables.setdefault(durable.last_applied, records) == records, role
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_replicas_stay_consistent_under_random_failures(seed: int) -> None:
-    """The run is too short for tombstones to expire, which would make the tables differ."""
+    """Mix crashes, partitions and restarts with checkouts and check-ins on a lossy network.
+
+    The run is too short for check-in tombstones to expire, which would make the tables differ.
+    """
     rng = random.Random(seed)
     triad = start_triad(primary_is_master=rng.random() < 0.5)
     # Each message is dropped, delivered once or duplicated.
@@ -260,6 +270,7 @@ def test_replicas_stay_consistent_under_random_failures(seed: int) -> None:
                         queue=rng.random() < 0.5,
                     ),
                 )
+                # Check in one of the three latest checkouts.
                 checkin_number = number - rng.randrange(3) if number > 3 else number
                 triad.send_request(master, Return(ids=(make_checkout_id(checkin_number),)))
                 number += 1

@@ -31,7 +31,7 @@ def log_writer(tmp_path: Path) -> Iterator[NodeLogWriter]:
 def test_debug_log_uses_local_time_and_periodic_date_lines(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Tools that parse FLEXnet logs expect this format (T14)."""
+    """Tools that parse FLEXnet logs expect this format."""
     monkeypatch.setenv("TZ", "EST+5")
     time.tzset()
     # The time of each message, in hours after 2026-01-01 00:00 UTC.

@@ -40,10 +40,11 @@ def run_node(
         software="test",
     )
 
-    async def main() -> None:
+    async def start_node_and_run_scenario() -> None:
         storage = NodeStorage(state_dir, cluster="c", boot="b", fsync=False)
         runtime = NodeLifecycleManager(settings, storage)
         driver = runtime.driver
+        # Give the state machine its first timer event.
         driver.handle(Tick())
         try:
             await scenario(runtime, driver)
@@ -51,7 +52,7 @@ def run_node(
             runtime.close()
             await driver.close()
 
-    asyncio.run(main())
+    asyncio.run(start_node_and_run_scenario())
 
 
 def test_node_with_full_disk_does_not_vote_until_space_is_freed(
@@ -59,8 +60,12 @@ def test_node_with_full_disk_does_not_vote_until_space_is_freed(
 ) -> None:
     """A vote must be persisted before it is sent."""
 
-    async def scenario(runtime: NodeLifecycleManager, driver: StateMachineDriver) -> None:
+    async def request_vote_before_and_after_freeing_disk(
+        runtime: NodeLifecycleManager, driver: StateMachineDriver
+    ) -> None:
         initial_incarnation = driver.status()["incarnation"]
+
+        # A node that cannot persist its vote refuses the request, and goes out of service.
         runtime.disk.is_full = True
         with pytest.raises(codec.Refused):
             driver.handle_peer_request(VOTE_REQUEST)
@@ -84,18 +89,22 @@ def test_node_with_full_disk_does_not_vote_until_space_is_freed(
         assert runtime.disk.ballot.voted_for is Role.PRIMARY
         assert not driver._halted.done()
 
-    run_node(tmp_path, scenario)
+    run_node(tmp_path, request_vote_before_and_after_freeing_disk)
     names = [entry.name for entry in read_entries(tmp_path, node="tertiary")]
     assert [name for name in names if name.startswith("disk")] == ["disk_full", "disk_has_room"]
 
 
 def test_reset_node_votes_only_in_terms_above_its_reset_term(tmp_path: Path) -> None:
+    """Resetting a fake triad suspends each node, then restarts it empty in a given term."""
 
-    async def scenario(runtime: NodeLifecycleManager, driver: StateMachineDriver) -> None:
+    async def request_votes_during_and_after_reset(
+        runtime: NodeLifecycleManager, driver: StateMachineDriver
+    ) -> None:
         runtime.suspend("The triad is being reset.")
         with pytest.raises(codec.Refused):
             driver.handle_peer_request(VOTE_REQUEST)
 
+        # After a reset to term 7, only an election for a later term gets the vote.
         runtime.restart(7, vote_delay_s=0.0)
         assert driver.status()["term"] == 7
         for term, is_granted in ((1, False), (7, False), (8, True)):
@@ -107,4 +116,4 @@ def test_reset_node_votes_only_in_terms_above_its_reset_term(tmp_path: Path) -> 
             assert isinstance(response, VoteResponse)
             assert response.granted is is_granted
 
-    run_node(tmp_path, scenario)
+    run_node(tmp_path, request_votes_during_and_after_reset)

@@ -148,7 +148,7 @@ def test_append_before_open_log_raises(state_dir: Path) -> None:
 def test_torn_last_line_is_dropped_and_flagged_as_data_loss(
     state_dir: Path, truncated_bytes: int
 ) -> None:
-    """The log's last line holds ``GRANT_ENTRY``."""
+    """A crash cuts off the last of the log's entries, ``GRANT_ENTRY``. Earlier ones must load."""
     log = state_dir / "table.log"
     log.write_bytes(log.read_bytes()[:-truncated_bytes])
     partial_state = DiskImage(

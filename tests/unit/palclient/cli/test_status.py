@@ -89,7 +89,10 @@ def test_report_without_servers_shows_usage_with_warning(run_status_from):
     [(SERVER_LINES + DAEMON_DOWN, 6), ("Error getting status: no\n", 5)],
 )
 def test_only_last_of_concatenated_reports_is_used(run_status_from, last_report, expected_code):
-    """A scheduled job may append its reports to one file."""
+    """A scheduled job may append its reports to one file.
+
+    The first three show a healthy server. The last shows an outage, which must set the exit code.
+    """
     earlier_reports = "".join(
         DATE_LINE.format(hour) + SERVER_LINES + DAEMON_UP + FEATURE_HEADING for hour in range(3)
     )
@@ -99,6 +102,7 @@ def test_only_last_of_concatenated_reports_is_used(run_status_from, last_report,
     assert exit_code == expected_code
     assert len(json.loads(out)["nodes"]) == 1
     assert json.loads(out)["usage"] == []
+    # Each earlier report has six lines.
     assert "line 19: the last report" in err
 
 

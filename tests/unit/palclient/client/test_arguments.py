@@ -134,6 +134,8 @@ def test_argument_of_wrong_type_is_rejected_immediately(
     """The call itself must raise, not a background thread some time later."""
     with pytest.raises(ConfigError, match=f"{name} must be .*5"):
         client_class("1@a", **{name: 5})
+
+    # Also check the other methods that accept this argument.
     client = client_class("1@a")
     if name != "transport":
         with pytest.raises(ConfigError, match=f"{name} must be .*5"):

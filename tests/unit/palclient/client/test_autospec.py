@@ -60,6 +60,10 @@ def test_mocked_lease_rejects_unknown_argument(lease_class: Any) -> None:
 
 
 def test_application_runs_with_mocked_client() -> None:
+    """Users must be able to test their own code with autospec mocks of `Client` and `Lease`.
+
+    ``sample_application`` checks out a seat, and describes the lease or the denial.
+    """
     client = mock.create_autospec(Client, instance=True)
     lease = mock.create_autospec(Lease, instance=True)
     client.checkout.return_value = lease
@@ -70,6 +74,7 @@ def test_application_runs_with_mocked_client() -> None:
 
     client.checkout.assert_called_once_with("RISK", wait=5.0)
     lease.__exit__.assert_called_once()
+
     client.checkout.side_effect = SeatsTaken(
         "no seat", feature="RISK", reason="seats-taken", total=2
     )

@@ -74,12 +74,14 @@ def triad(monkeypatch):
             virtual(*args) if threading.current_thread() is test_thread else real(*args)
         )
 
+    # These replace the sync and async I/O runners, and run requests in virtual time.
     def run(flow, *_):
         return triad.runner.run_until_complete(triad.spawn(flow))
 
     async def run_async(flow, *_):
         return run(flow)
 
+    # Each client module has imported its own reference: (name, original, replacement).
     replacements = [
         ("monotonic", monotonic, lambda: triad.runner.now),
         ("run", blocking_runner.run, run),
@@ -94,6 +96,7 @@ def triad(monkeypatch):
         for name, real, virtual in replacements:
             if getattr(module, name, None) is real:
                 monkeypatch.setattr(module, name, select_by_thread(virtual, real))
+
     monkeypatch.setattr(RenewalThread, "start", lambda _: None)
     monkeypatch.setattr(process_exit, "register", lambda _: None)
     monkeypatch.setattr(
@@ -197,6 +200,8 @@ def test_background_close_uses_full_timeout_for_unresponsive_nodes(triad):
     triad.behaviors[:] = [scripted_triad.down()] * 3
     leases[0].checkin()
     client.close()
+
+    # The fixture disables background closing, so build that operation and run it here.
     flow = leases[1]._session.close_flow(is_background=True)
 
     assert duration_of(triad, lambda: triad.runner.run_until_complete(triad.spawn(flow))) > 1.9

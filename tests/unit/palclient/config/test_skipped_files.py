@@ -118,6 +118,10 @@ def test_user_file_corruption_does_not_disable_tls_in_running_process(tmp_path):
 def test_damaged_user_file_is_skipped_if_tls_is_not_downgraded(
     tmp_path, site_ini, environ, scenario
 ):
+    """Falling back to the site's INI file is allowed unless it would silently turn TLS off.
+
+    Here the site's file has TLS too, or the user has already turned it off on purpose.
+    """
     user_ini = write_ini_file(tmp_path / "user", USER_CONTENT + b"TLS=yes\n")
     # The process remembers that the user's file enabled TLS.
     find_servername()
@@ -126,6 +130,7 @@ def test_damaged_user_file_is_skipped_if_tls_is_not_downgraded(
     elif scenario == "variable":
         environ["PALCLIENT_TLS"] = "no"
     else:
+        # The user removes TLS=yes before the file is damaged.
         user_ini.write_bytes(USER_CONTENT)
         find_servername()
 

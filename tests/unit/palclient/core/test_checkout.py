@@ -271,7 +271,9 @@ def test_queue_polling_backs_off_to_server_interval(position: int, max_extra_pol
     assert {round(later - earlier, 2) for earlier, later in pairwise(times) if earlier > 26} == {
         5.0
     }
+    # The nearer its position is to the front of the queue, the more early polls a client sends.
     assert len(times) <= 300 / 5 + max_extra_polls
+    # Those extra polls do not flood the application with Waiting events.
     assert len(triad.waiting_events) <= 300 / 5 + 2
 
 
@@ -350,6 +352,7 @@ def test_outage_while_queued_raises_checkout_timeout() -> None:
     with pytest.raises(CheckoutTimeout) as exc_info:
         triad.checkout(wait_s=60.0, timeout_s=10.0)
 
+    # -7 is the documented error code for a timeout.
     assert exc_info.value.code == -7
     # The 10 s timeout starts with the outage, at 1 s.
     assert 11.0 <= triad.elapsed_s < 11.25
@@ -400,6 +403,7 @@ def test_failing_checkout_finishes_within_timeout_plus_wait(
         triad.checkout(timeout_s=timeout_s, wait_s=wait_s)
     # A timeout of 0 allows one attempt per node, which takes up to 1.35 s.
     assert triad.elapsed_s <= (timeout_s or 1.35) + wait_s + 0.002
+    # Requests per second and node: there was no retry storm.
     assert triad.peak_request_rate() <= 8
 
 

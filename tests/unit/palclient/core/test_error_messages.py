@@ -295,6 +295,10 @@ def test_unexpected_reply_type_is_protocol_error() -> None:
 @pytest.mark.parametrize("outcome", ["not trusted", "no TLS"])
 @pytest.mark.parametrize("standby_count", [0, 2])
 def test_error_heading_names_only_server_with_tls_failure(outcome: str, standby_count: int) -> None:
+    """TLS fails for lic2, while the other two servers are either standbys or down.
+
+    Either way, the error's first line must point to lic2 instead of reporting a general outage.
+    """
     is_up = standby_count > 0
     other_probes = [
         make_probe(host, "not-master" if is_up else "refused", answered=is_up)

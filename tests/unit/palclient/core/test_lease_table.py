@@ -243,7 +243,10 @@ def test_shorter_ttl_in_renewal_response_takes_effect() -> None:
 
 
 def test_leases_survive_failover_with_one_request_to_new_master() -> None:
-    """The renewal starts at 54 s, is overdue 5 s later, and waits for the election."""
+    """The renewal starts at 54 s and is overdue (suspect) 5 s later.
+
+    It waits at the secondary, which is elected at 80 s and responds 1 ms later.
+    """
     renewer = SimulatedLeaseRenewer()
     renewer.add_leases("a", "b", "c")
     renewer.triad.set_behavior("primary", down())
@@ -273,6 +276,7 @@ def test_overdue_renewal_makes_lease_suspect_until_confirmed() -> None:
     renewer.advance_to(59.5)
     (event,) = [event for _, event in renewer.events]
     assert isinstance(event, Suspect)
+    # The TTL, minus safety margins of 2 % and 0.25 s, minus the time elapsed.
     assert event.expires_in_s == pytest.approx(0.98 * 180 - 0.25 - 59)
     assert record.state(renewer.runner.now) == LeaseState.SUSPECT
     assert record.is_valid(renewer.runner.now) is True
@@ -528,6 +532,10 @@ def test_timed_out_reclaim_is_checked_in_when_reacquire_is_off() -> None:
 
 
 def test_reclaim_with_wrong_nonce_loses_lease_and_checks_in() -> None:
+    """After a rejected renewal, the client requests its seat again (a reclaim).
+
+    A grant that does not echo the request's nonce may be a replay, so it is released, not used.
+    """
     renewer = SimulatedLeaseRenewer()
     record = renewer.add_leases("a")
     invalid_grant = {"status": 201, **grant_body("a"), "nonce": "another"}
@@ -544,6 +552,10 @@ def test_reclaim_with_wrong_nonce_loses_lease_and_checks_in() -> None:
 
 
 def test_reclaim_is_not_retried_after_id_returned_error() -> None:
+    """The "id-returned" error is final: it means that an administrator removed the seat.
+
+    The client gets it when it requests the seat again (a reclaim) after a rejected renewal.
+    """
     renewer = SimulatedLeaseRenewer()
     renewer.add_leases("a")
     renewer.triad.set_behavior(
@@ -783,6 +795,7 @@ def test_garbage_collected_lease_is_checked_in() -> None:
     record = renewer.add_leases("a")
     renewer.leases.on_garbage_collected("a")
 
+    # The finalizer only queues the ID. The renewal thread does the check-in.
     assert renewer.leases.list_checkout_ids() == ("a",)
 
     renewer.advance_to(1.0)
@@ -791,6 +804,7 @@ def test_garbage_collected_lease_is_checked_in() -> None:
         (0.0, ("a",))
     ]
 
+    # An ID that is not in the table causes no request.
     renewer.leases.on_garbage_collected("never-seen")
     renewer.advance_to(2.0)
     assert len(renewer.requests_of_kind("return")) == 1
@@ -851,6 +865,7 @@ def test_checkins_are_split_into_batches_of_max_ids() -> None:
 def test_checkin_missing_from_response_is_retried_with_delay(
     results: dict[str, bool],
 ) -> None:
+    """The master responds successfully, but its ``results`` confirm neither of the two IDs."""
     renewer = SimulatedLeaseRenewer()
     # "returns" is a batch check-in, and "return" a single one.
     renewer.triad.set_behavior(
@@ -861,6 +876,7 @@ def test_checkin_missing_from_response_is_retried_with_delay(
     renewer.leases.queue_checkin("b", now=renewer.runner.now)
     renewer.advance_to(10.0)
 
+    # Retries are about 2 s apart, so 10 s allow only a few requests.
     assert len(renewer.runner.sent_requests) <= 7
     assert set(renewer.leases.pending_checkins) == {"a", "b"}
 

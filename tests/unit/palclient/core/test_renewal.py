@@ -35,6 +35,7 @@ def test_early_wakeups_neither_end_nor_extend_idle_period() -> None:
 
 
 def test_pending_checkin_keeps_renewal_thread_running() -> None:
+    """The thread exits when the generator ``wait_until_empty`` finishes after an idle timeout."""
     leases = make_empty_lease_table()
     leases.queue_checkin("an id", now=100.0)
     flow = wait_until_empty(leases, now=100.0)
@@ -42,6 +43,8 @@ def test_pending_checkin_keeps_renewal_thread_running() -> None:
     # send() would raise StopIteration if the thread were allowed to exit.
     for number in range(1, 20):
         flow.send(TimerFired(now=100.0 + number * IDLE_TIMEOUT_S))
+
+    # Once the check-in is confirmed, the thread waits for one more idle timeout and exits.
     leases.confirm_checkins(frozenset({"an id"}))
     now = 100.0 + 20 * IDLE_TIMEOUT_S
 

@@ -50,10 +50,19 @@ class LeaseExpiryModel:
         self.expires_at: dict[str, float] = {}
 
     def make_master(self, ttl_s: float, outcomes: tuple[str, ...]) -> NodeBehavior:
-        """Return a master that cycles through ``outcomes``, and records the leases it grants."""
+        """Return a master that cycles through ``outcomes``, and records the leases it grants.
+
+        An outcome says how to treat one request, such as "renews", "denies" or "omits".
+        """
         counter = iter(range(10**9))
 
-        def serve(behavior: NodeBehavior, request: PendingRequest, now: float) -> ScriptedResponse:
+        def respond_with_next_outcome(
+            behavior: NodeBehavior, request: PendingRequest, now: float
+        ) -> ScriptedResponse:
+            """Respond to a renewal, checkout or check-in according to the next scripted outcome.
+
+            "omits" leaves the IDs out of the results, and "denies" reports a full pool.
+            """
             outcome = outcomes[next(counter) % len(outcomes)]
             if request_kind(request) == "renewals":
                 return ScriptedResponse(
@@ -78,7 +87,7 @@ class LeaseExpiryModel:
                 return ScriptedResponse(body={"results": {}})
             return respond_with_success(behavior, request, now)
 
-        return NodeBehavior(term=7, serve=serve, ttl_s=ttl_s)
+        return NodeBehavior(term=7, serve=respond_with_next_outcome, ttl_s=ttl_s)
 
     def _renewal_result(
         self, lease_id: str, outcome: str, ttl_s: float, now: float

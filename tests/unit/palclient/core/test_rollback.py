@@ -25,7 +25,8 @@ def restored_node(
     ``delay_s`` delays only status responses. With ``denies``, a master reports a full pool.
     """
 
-    def serve(behavior, request, now):
+    def respond_as_restored_node(behavior, request, now):
+        """Report the node's status. Redirect other requests, or as master deny or grant them."""
         if request.request.target == "/v1/status":
             status = {
                 "state": state,
@@ -40,7 +41,7 @@ def restored_node(
             return ScriptedResponse(status=409, body=problem_body("seats-taken"))
         return respond_with_success(behavior, request, now)
 
-    return master(term, serve)
+    return master(term, respond_as_restored_node)
 
 
 def electing(term):
@@ -137,6 +138,10 @@ def test_rollback_confirmation_spans_several_checkouts(timeout_s):
 
 
 def test_higher_term_between_checkouts_restarts_rollback_confirmation():
+    """The servers report an older term than the client has seen, as after a snapshot restore.
+
+    The client accepts that term only after observing it for 10 s without contradiction.
+    """
     triad = rolled_back_triad(MASTER, STANDBY, STANDBY)
     expect_unavailable(triad, 1)
     # A response in the pre-rollback term contradicts what the first checkout saw.

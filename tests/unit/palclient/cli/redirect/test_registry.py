@@ -338,7 +338,10 @@ def test_redirect_warns_if_environment_variable_overrides_ini(
     "filters", [{}, {"from_hosts": ("*",)}, {"old_values": frozenset({"1@a;1@test"})}]
 )
 def test_registry_edit_selects_servers_through_options_matches(filters):
-    """Any filter added to ``matches`` must apply to registry values as well as to INI files."""
+    """Registry edits must select servers with the same ``matches`` method as INI edits.
+
+    Here a subclass excludes 1@test, which all of the ``filters`` accept, from a change to port 7.
+    """
 
     class OptionsExcludingTestServer(ServerNameEditOptions):
         def matches(self, value, **context):
