@@ -46,9 +46,10 @@ def change_header(path, **fields):
 
 @pytest.mark.parametrize("commit", RELEASES)
 def test_fake_triad_restores_released_seats_term_and_seq(commit, tmp_path):
-    """The stored state holds three of four seats, and the primary's copy is out of date.
+    """The current fake triad starts from a state directory that an earlier release wrote.
 
-    The second start reads the state that the first one migrated.
+    Three of four seats are held, and the primary's copy is out of date. The second start reads the
+    state that the first one migrated.
     """
     metadata = json.loads((STORED_FIXTURES_DIR / commit / "facts.json").read_text())
     state = shutil.copytree(STORED_FIXTURES_DIR / commit / "state", tmp_path / "state")
@@ -57,11 +58,16 @@ def test_fake_triad_restores_released_seats_term_and_seq(commit, tmp_path):
             {"F": 4}, heartbeat_s=0.3, ttl_s=600, state_dir=state, in_process=True, start=roles
         )
         with triad, Client(triad.servername, timeout=60) as client, client.checkout("F") as lease:
+            # The election term and the grant sequence number continue from the stored values.
             assert lease.grant.term > metadata["term"]
             assert lease.grant.seq > max(entry["seq"] for entry in metadata["held"].values())
+
+            # That was the last free seat, because the two stored checkouts still count.
             with pytest.raises(SeatsTaken):
                 client.checkout("F")
             assert [entry.holder.user for entry in client.usage()[0].holders].count("usér") == 2
+
+            # A resent request gets its original grant, or 410 Gone if it was checked in.
             for checkout_id, held in metadata["held"].items():
                 response = repeat_checkout(triad, checkout_id, held["count"])
                 assert response.status_code == 200
@@ -109,6 +115,7 @@ disk.open_log()
 )
 def test_crash_during_migration_loses_no_state(step, state_dir, tmp_path):
     """A child process migrates the state, and calls ``os._exit(9)`` in the function ``step``."""
+    # Migrate a copy without a crash, and check that it is a meaningful baseline.
     expected = load_state(shutil.copytree(state_dir, tmp_path / "undisturbed"))
     assert len(expected.records) == 5
     assert expected.lineage == ((2, 3),)

@@ -148,12 +148,14 @@ def test_dask_ray_qt_and_tk_apis_are_backward_compatible(commit):
     "before,after", [("    suspect = Signal", "    late = Signal"), ("title: str", "caption: str")]
 )
 def test_api_check_detects_renamed_qt_signal_or_parameter(before, after, tmp_path):
+    """Test the compatibility check itself, on a copy of qt.py with one public name changed."""
     old = release_source(RELEASES[-1])
     paths = ("qt.LeaseMonitor", "qt.acquire")
     (tmp_path / "palclient").mkdir()
     (tmp_path / "palclient/__init__.py").touch()
     file = Path(shutil.copy(old.directory / "palclient/qt.py", tmp_path / "palclient"))
     file.write_text(file.read_text("utf-8").replace(before, after), "utf-8")
+
     assert list(
         breaking_changes(
             load_integrations(old, paths), load_integrations(SourceTree(tmp_path), paths)

@@ -89,9 +89,14 @@ def test_old_and_new_etcd_members_accept_each_others_certificates(fixture_dir, t
 
 @needs_addresses
 def test_released_etcd_json_decides_between_managed_and_external_etcd(fixture_dir, triad):
+    """``etcd.json`` records whether palserver runs its own etcd (managed) or uses an external one.
+
+    ``palserver check`` must honor the file that an earlier release wrote.
+    """
     node = triad.nodes[2]
     install_version(CURRENT_SOURCE, node)
     node.environment["PATH"] = ETCD_SEARCH_PATH
+
     # A triad.db without etcd member data suggests external etcd, but etcd.json says managed.
     shutil.copy(fixture_dir.parent / "server/triad/triad.db", node.state_dir)
     result = run_installed_palserver(node, "check", "--config", node.ini)

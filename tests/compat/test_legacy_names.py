@@ -30,6 +30,7 @@ def node():
 
 @pytest.mark.parametrize("name", RELEASED_FAULT_NAMES.split(","))
 def test_released_fault_class_can_be_added_listed_and_healed(name, node):
+    """Users' tests import fault classes by their released names, which must keep working."""
     fault_class = getattr(faults, name)
     fault = fault_class(**FAULT_SETTINGS.get(name, {}))
     node.heal()
@@ -37,6 +38,8 @@ def test_released_fault_class_can_be_added_listed_and_healed(name, node):
         node.add(fault)
     except NotImplementedError as error:
         pytest.skip(str(error))
+
+    # The node lists the fault, which equals one created by its registered name.
     assert (
         node.faults == (fault,) == (faults.fault(fault_class.name, FAULT_SETTINGS.get(name, {})),)
     )
@@ -46,8 +49,11 @@ def test_released_fault_class_can_be_added_listed_and_healed(name, node):
         for class_name in RELEASED_FAULT_NAMES.split(",")
         if isinstance(fault, getattr(faults, class_name))
     ] == [name]
+
+    # These faults must visibly take effect, by making status requests fail.
     if name in {"Blackhole", "Cut", "Garbage", "Refuse", "WrongVersion"}:
         assert node.status(timeout=0.1) is None
+
     node.heal(fault_class.name)
     assert node.faults == ()
 

@@ -13,7 +13,10 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 
 def test_released_clients_verify_license_repaired_by_server(tmp_path):
-    """Email has wrapped and re-encoded two files of two seats each, and added a greeting."""
+    """The server repairs license files damaged by email, so that old clients can verify them.
+
+    Two signed files of two seats each were wrapped, re-encoded and prefixed with a greeting.
+    """
     publisher_key = new_key()
     server_key = new_key()
     write_key(str(tmp_path / "own.pem"), server_key)
@@ -33,6 +36,8 @@ def test_released_clients_verify_license_repaired_by_server(tmp_path):
             wrapped = "\r\n".join(textwrap.fill(text, 60) for text in lines)
             (tmp_path / name).write_bytes(f"Here\u2019s your order:\n\n{wrapped}".encode(codec))
         server.start("--license", tmp_path, "--server-key", tmp_path / "own.pem")
+
+        # Each client checks out all four seats. The first release cannot verify signatures.
         for commit in RELEASES[1:]:
             arguments = server.servername, publisher_key.public.hex(), 4
             assert release_source(commit).run("signed_seats", *arguments) == "4"

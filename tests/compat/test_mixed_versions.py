@@ -186,7 +186,10 @@ def test_released_client_keeps_seats_when_renewal_license_starts(commit, tmp_pat
 
 
 def test_usage_report_ids_cannot_check_in_or_renew_seats():
-    """The first release's client needs a unique, stable ID for each holder in the usage report."""
+    """The usage report lists substitute IDs, so its readers cannot act on other users' seats.
+
+    The IDs cannot be omitted: the first release's client needs a unique, stable one per holder.
+    """
     triad = FakeTriad({"F": 2}, heartbeat_s=2, in_process=True)
     with triad, Client(triad.servername, timeout=30) as client:
         leases = [client.checkout("F"), client.checkout("F")]

@@ -93,12 +93,17 @@ def test_license_in_signed_status_omits_comments_paths_and_other_signers(server)
 
 
 def test_current_server_refuses_license_already_served_by_0_3_0(tmp_path):
-    """Release 0.3.0 derives the name of its license lock from the publisher key."""
+    """Serving one license twice would double its seats, so both versions must take the same lock.
+
+    Release 0.3.0 derives the name of that lock from the publisher key.
+    """
     with ReleasedServerProcess(tmp_path, release_source("3c9e8fe3")) as old:
         header = "\n".join(old.license_file.read_text().splitlines()[:2])
         old.license_file.write_text(
             make_signed_license(PUBLISHER_KEY, header, f"FEATURE F {old.vendor} 1.0 permanent 1")
         )
+
+        # While 0.3.0 is running, try to start the current version on the same license file.
         install_version(CURRENT_SOURCE, old.start())
         result = run_installed_palserver(
             old, "run", "--license", old.license_file, "--state-dir", tmp_path / "second"
@@ -107,11 +112,16 @@ def test_current_server_refuses_license_already_served_by_0_3_0(tmp_path):
 
 
 def test_0_3_0_serves_newly_issued_order_despite_expired_supersede_line(tmp_path):
+    """A SUPERSEDE line cancels older and undated lines, in release 0.3.0 even after it expires.
+
+    A license from the current ``issue_license`` must count as newer, so that its seats are served.
+    """
     with ReleasedServerProcess(tmp_path, release_source("3c9e8fe3"), "--license", tmp_path) as old:
         key = PublisherKey(PUBLISHER_KEY)
         header = "\n".join(old.license_file.read_text().splitlines()[:2])
         expired_line = f"FEATURE F {old.vendor} 1.0 1-jan-2020 2 ISSUED=1-jan-2019 SUPERSEDE"
         old.license_file.write_text(make_signed_license(PUBLISHER_KEY, header, expired_line))
+
         servers = [Server(name=old.host, hostid="ANY", port=old.port)]
         order = issue_license(
             key, vendor=old.vendor, servers=servers, features=[Feature("F", seats=5)]
@@ -121,10 +131,16 @@ def test_0_3_0_serves_newly_issued_order_despite_expired_supersede_line(tmp_path
 
 
 def test_mixed_triad_warns_of_differing_files_only_between_new_servers(tmp_path):
-    """Release 0.3.0 ignores overlapping orders, which must not count as having different files."""
+    """Servers compare digests of their licenses, and warn if they differ.
+
+    Two current servers and one of release 0.3.0 get the same overlapping license files (orders).
+    That release ignores some of them, which must not count as a difference.
+    """
     with versioned_triad(tmp_path, CURRENT_SOURCE) as triad:
         first, second, old = triad.nodes
         install_version(release_source("3c9e8fe3"), old)
+
+        # Replace each server's license file with a directory of identical orders.
         header = "\n".join(first.license_file.read_text().splitlines()[:4])
         for node in triad.nodes:
             write_orders(node.license_file.parent, header, triad.vendor)
@@ -133,6 +149,7 @@ def test_mixed_triad_warns_of_differing_files_only_between_new_servers(tmp_path)
                 node.license_file.parent if arg == node.license_file else arg
                 for arg in node.command
             ]
+
         triad.start()
         digests = [node.try_status()["configuration"] for node in triad.nodes]
         assert digests[0] == digests[1] == digests[2]

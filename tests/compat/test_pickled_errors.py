@@ -39,9 +39,11 @@ def release_outputs(current_output, tmp_path_factory):
 
 @pytest.mark.parametrize("commit", RELEASES)
 def test_errors_pickled_by_release_load_in_current_version(commit, release_outputs, tmp_path):
+    """Errors cross process boundaries as pickles, so their attributes must survive an upgrade."""
     loaded = run_pickle_program(CURRENT_SOURCE, tmp_path, release_outputs[commit])["loaded"]
     # Up to 0.7.0, not even the release itself could load a RedirectInterrupted.
     unloadable = {"RedirectInterrupted"} if commit in RELEASES[:8] else set()
+    # "own" describes each error as the release itself created it.
     originals = {
         name: error
         for name, error in release_outputs[commit]["own"].items()

@@ -29,15 +29,20 @@ def fixture_dir(request):
 
 @pytest.fixture
 def server(fixture_dir, tmp_path, monkeypatch, request):
-    """An unstarted server with stored state. Its previous servers report ``server.statuses``."""
+    """Yield an unstarted server with the release's stored state that ``request.param`` names.
+
+    Its status requests to the servers that it replaced are stubbed with ``server.statuses``.
+    """
 
     async def probe_servers(addresses, **_):
         probed = [status for status in server.statuses if status["node"] in addresses]
         return [status_probe.parse_status(status["node"], status) for status in probed]
 
     monkeypatch.setattr(status_probe, "probe_servers", probe_servers)
+    # Match the host ID in the stored license.
     hostids = ["INTERNET=127.0.0.2"]
     monkeypatch.setattr("palserver.config.files.loader.get_local_hostids", lambda _: hostids)
+
     with SimulatedServer(tmp_path) as server:
         shutil.copytree(fixture_dir / request.param, tmp_path, dirs_exist_ok=True)
         server.statuses = json.loads((tmp_path / "statuses.json").read_text())
@@ -46,6 +51,11 @@ def server(fixture_dir, tmp_path, monkeypatch, request):
 
 @pytest.mark.parametrize("server", ["moved-waiting", "shrunk-waiting"], indirect=True)
 def test_waiting_server_keeps_waiting_for_previous_servers_after_upgrade(server):
+    """A replacement server grants no seats while its predecessors run, or seats would be doubled.
+
+    An earlier release saved this waiting state. It must survive the upgrade and another restart.
+    ``server.statuses`` holds the status responses of the previous servers.
+    """
     for _ in range(2):
         server.stop()
         assert server.start().checkout("a") == "no-quorum"
@@ -119,11 +129,17 @@ def test_startup_warns_if_license_drops_feature_in_use_before_upgrade(server):
 def test_master_hands_over_to_released_primary_only_if_it_has_etcd_vote(
     fixture_dir, monkeypatch, has_vote, secondary_serves
 ):
-    """The primary restarts and publishes a release's server info, with ``has_vote`` on or off."""
+    """A restarted primary becomes master again only once its etcd member can vote.
+
+    It announces that as ``has_vote`` in its server info. The secondary must also understand the
+    info that an earlier release publishes, and keep serving while ``has_vote`` is false.
+    """
     released_info = (fixture_dir / f"has-vote-{has_vote}.json").read_text()
     encode = PublishedServerInfo.encode
     with running_triad(primary_is_master=True) as triad:
         primary, secondary, _ = triad.nodes
+
+        # Replace the addresses in the stored info with this triad's.
         primary_info = primary.node.store.local
         for old, new in zip(
             json.loads(released_info)["servers"], primary_info.servers, strict=True
@@ -134,6 +150,7 @@ def test_master_hands_over_to_released_primary_only_if_it_has_etcd_vote(
         advance(triad, 2)
         assert secondary.may_serve
 
+        # Restart the primary, and make it publish the release's info instead of its own.
         monkeypatch.setattr(
             PublishedServerInfo,
             "encode",

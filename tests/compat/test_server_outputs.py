@@ -141,10 +141,12 @@ def request_all_routes(server, records):
 
 
 def record_admin_outputs(server, pages):
-    """Describe the console pages and the ``events``, ``check`` and ``init`` commands, by label."""
+    """Return the console's and admin commands' outputs as sets of strings, to compare versions."""
     set_password(server)
     console = ConsoleClient(server)
     outputs = {}
+
+    # Each console page's response and form fields, ignoring the type of its body.
     for phase in ("before login", "after login"):
         for path in pages:
             response = console.get(path, feature="F", user="usér", host="pc7")
@@ -154,12 +156,15 @@ def record_admin_outputs(server, pages):
     outputs["usage.csv"] = set(
         describe_csv(console.get("/console/usage.csv").body.lstrip("\ufeff"))
     )
+
     for command in (
         "events",
         "events --denied --user eve",
         f"check --license {server.license_file.name}",
     ):
         outputs[command] = describe_command(server, command)
+
+    # The files that `init` and the server create.
     init_dir = server.directory / "new"
     assert run_installed_palserver(server, "init", init_dir, "--name=lic1").returncode == 0
     outputs["init"] = {path.name for path in init_dir.iterdir()}
@@ -175,10 +180,15 @@ def console_paths(source):
 
 
 def record_single_server_outputs(source, directory, pages):
-    """Run one version's single server, and describe each of its outputs as a set of strings."""
+    """Run one version's single server, and return its outputs as sets of strings, by label.
+
+    The sets are compared between versions. ``pages`` lists the web console paths to include.
+    """
     with ReleasedServerProcess(directory, source, "--ttl=600") as server:
         if pages:  # 0.2.0, which has no console, does not support TIMEOUTALL.
             (directory / f"{server.vendor}.opt").write_text("TIMEOUTALL 900\n")
+
+        # HTTP responses and metrics.
         records = create_sample_records(server.start())
         outputs = {
             operation: describe_response(response)
@@ -188,6 +198,8 @@ def record_single_server_outputs(source, directory, pages):
         # Cancel the queued checkouts. On a slow machine they could expire between two reports.
         for checkout_id in records["queued"]:
             server.checkin(checkout_id)
+
+        # The console, admin commands and usage reports.
         if pages:
             outputs |= record_admin_outputs(server, pages)
         for line in ("reread", "remove F bob", "remove F bob pc7 --force", "remove F x", "report"):
@@ -195,16 +207,20 @@ def record_single_server_outputs(source, directory, pages):
         outputs["csv"] = set(describe_csv(run_admin_command(server, "report", "--csv", "-")))
         _title, _, tables = run_admin_command(server, "report").partition("\n")
         outputs["text"] = set(re.findall(r"By \w+|[a-z]{4,}", tables))
-        # The second pass must be able to overwrite the files.
+
+        # Report files, identified by their first bytes. The second pass must overwrite them.
         for _ in range(2):
             run_admin_command(server, "report", "--csv", "a.csv")
             run_admin_command(server, "report", "--html", "a.html")
         outputs["files"] = {(directory / name).read_bytes()[:7] for name in ("a.csv", "a.html")}
+
+        # The generated systemd unit.
         unit = run_installed_palserver(
             server, "service", "--user=u", "--license=/a.dat", "--ttl=9"
         ).stdout
         lines = [line.partition("=") for line in unit.splitlines()]
         outputs["unit"] = {f"{name}: {arg}" for name, _, value in lines for arg in value.split()}
+
         server.stop()
         outputs["reread when stopped"] = describe_command(server, "reread")
     return outputs
@@ -228,15 +244,18 @@ def has_published_warning(triad):
 
 
 def record_triad_outputs(source, successor, directory, expected):
-    """Run one version's triad, and describe each of its outputs as a set of strings.
+    """Run a triad of the version ``source``, and return its outputs as sets of strings, by label.
 
-    Assert that they include ``expected``, and that the ``successor`` version can restore the seats.
+    Assert that they include ``expected``, another version's outputs. Then restart the triad as the
+    version ``successor``, and assert that it restores the seats.
     """
     with versioned_triad(directory, source) as triad:
         # With a short lease, a stall gives one version keys and warnings that the other lacks.
         triad.write_license("HEARTBEAT_INTERVAL=10", **FEATURES)
         master = triad.start()
         standby = triad.nodes[2]
+
+        # Record the admin commands and HTTP responses of a standby.
         assert triad.checkout(user="gus").status == 201
         outputs = {
             line: describe_command(standby, line) for line in ("remove F gus", "reread", "report")
@@ -247,6 +266,8 @@ def record_triad_outputs(source, successor, directory, expected):
             path: describe_response(standby.request("GET", path))
             for path in ("/v1/status", "/healthz")
         }
+
+        # Fill etcd with sample seats and, since 0.4.0, a warning about a stopped server.
         records = create_sample_records(triad)
         # Stop the master last, to avoid a failover.
         first, *others = sorted(triad.nodes, key=lambda node: node is master)
@@ -255,6 +276,8 @@ def record_triad_outputs(source, successor, directory, expected):
             wait_until(lambda: has_published_warning(triad), "a warning about the stopped server")
         for node in others:
             node.stop()
+
+        # Record the keys and values in etcd.
         outputs["etcd"] = set(describe_etcd_keys(triad))
         entries = read_etcd_keys(triad)[0]
         # A 0.2.0 server exits if either of these values has an extra field.
@@ -299,8 +322,13 @@ def current_outputs(tmp_path_factory):
     "commit", [commit for commit in SERVER_RELEASES if commit in COMPARED_RELEASES]
 )
 def test_single_server_preserves_released_outputs(commit, current_outputs, tmp_path):
-    """New JSON fields, metrics and trailing CSV columns are allowed."""
+    """Everything in an earlier release's responses, metrics and reports must still be present.
+
+    Otherwise an upgrade would break users' scripts. New JSON fields, metrics and trailing CSV
+    columns are allowed.
+    """
     pages = console_paths(release_source(commit))
+    # Only releases since 0.3.0 have a web console.
     assert ("/console/events" in pages) == (commit in DESKTOP_RELEASES)
     old = record_single_server_outputs(release_source(commit), tmp_path / "old", pages)
 

@@ -56,7 +56,7 @@ def is_json_subset(old, new):
 
 
 def test_single_server_restores_released_seats_queue_and_history(fixture_dir, tmp_path):
-    """The second start reads the state that the first one wrote."""
+    """The current server starts from a state directory that an earlier release wrote."""
     metadata, clock_offset_s = read_metadata(fixture_dir / "single.json")
     with ReleasedServerProcess(
         tmp_path, CURRENT_SOURCE, "--ttl=600", clock_offset_s=clock_offset_s
@@ -64,9 +64,13 @@ def test_single_server_restores_released_seats_queue_and_history(fixture_dir, tm
         shutil.copytree(fixture_dir / "single", server.state_dir)
         report = json.loads(run_admin_command(server, "report", "--json"))
         assert is_json_subset(metadata["report"], report), report
+
+        # The second start reads the state that the first one wrote.
         for _ in range(2):
             assert_sample_records_preserved(server.start(), metadata)
+        # Without a readable seats.mark, the server would treat its database as a restored backup.
         assert "backup" not in server.output, "seats.mark was not read"
+
         server.stop()
         users = json.loads(run_admin_command(server, "report", "--json"))["users"]
         # The stored history has one denial for eve.
@@ -87,6 +91,7 @@ def restore_state_dir(fixture_dir, server):
 
 @since_0_3_0
 def test_single_server_restores_released_events_password_and_file_lists(fixture_dir, tmp_path):
+    """An upgraded server keeps its event log, console password and list of served files."""
     metadata, clock_offset_s = read_metadata(fixture_dir / "single.json")
     with ReleasedServerProcess(
         tmp_path, CURRENT_SOURCE, "--ttl=600", clock_offset_s=clock_offset_s
@@ -95,12 +100,16 @@ def test_single_server_restores_released_events_password_and_file_lists(fixture_
         assert is_json_subset(
             metadata["events"], json.loads(run_admin_command(server, "events", "--json"))
         )
+
         # An invalid file prevents startup, unless licenses.json shows that it was never served.
         (tmp_path / "stray.lic").write_text("FEATURE half\n")
         server.command[server.command.index(server.license_file)] = tmp_path
+
+        # The stored password still works, and the console shows the stored denial for the user eve.
         console = ConsoleClient(server.start())
         console.log_in()
         assert "eve" in console.get_text("/console/events")
+
         # It warns of the invalid file, and that the release's options file is now missing.
         assert {warning["kind"] for warning in server.status()["warnings"]} == {"files", "options"}
 
@@ -120,7 +129,10 @@ def test_server_warns_if_clock_is_behind_released_clock_json(fixture_dir, tmp_pa
 
 @since_0_3_0
 def test_released_order_add_on_and_access_keys_file_still_work(fixture_dir, tmp_path):
-    """The order has three seats and the add-on two. A key may start with a semicolon."""
+    """The current server accepts license files and an access keys file from an earlier release.
+
+    The order has three seats and the add-on two, so granting five shows that both were loaded.
+    """
     with ReleasedServerProcess(
         tmp_path, CURRENT_SOURCE, "--access-keys", fixture_dir / "access-keys.txt"
     ) as server:
@@ -130,7 +142,10 @@ def test_released_order_add_on_and_access_keys_file_still_work(fixture_dir, tmp_
         ):
             text = (fixture_dir.parent / "user" / name).read_text()
             path.write_text(text.replace(" 27000", f" {server.port}"))
+        # Serve the whole directory instead of one license file.
         server.command[server.command.index(server.license_file)] = tmp_path
+
+        # A checkout needs one of the two stored keys. A leading semicolon does not mark a comment.
         assert server.start().checkout().status == 401
         for count, key in ((4, "0123456789abcdef"), (1, ";second+key/of=16,signs")):
             assert (
@@ -140,7 +155,11 @@ def test_released_order_add_on_and_access_keys_file_still_work(fixture_dir, tmp_
 
 
 def test_downgrade_to_0_3_0_counts_shared_seat_that_was_borrowed(tmp_path):
-    """Two checkouts share the only seat, and one borrows it. It is free once both check in."""
+    """After a downgrade, release 0.3.0 must count a seat that is both shared and borrowed once.
+
+    Two checkouts of one user share a feature's only seat (DUP_GROUP=U), and one of them borrows it.
+    The seat must stay in use until both have checked in.
+    """
     with ReleasedServerProcess(tmp_path, CURRENT_SOURCE, "--ttl=600") as server:
         head = server.license_file.read_text().partition("FEATURE")[0]
         terms = f"{server.vendor} 1.0 permanent 1 BORROW DUP_GROUP=U SIGN=0123ABCD"
@@ -152,10 +171,12 @@ def test_downgrade_to_0_3_0_counts_shared_seat_that_was_borrowed(tmp_path):
         for feature, borrower_index in (("F", 0), ("G", 1)):
             ids = [server.checkout(feature=feature).body["id"] for _ in range(2)]
             replaced_id = ids.pop(borrower_index)
+            # With for_s and replaces, the request converts an existing checkout into a borrow.
             borrowed = server.checkout(feature=feature, for_s=DAY_S, replaces=replaced_id).body
             assert borrowed["replaced"] == replaced_id
             checkouts[feature] = borrowed["id"], ids[0]
 
+        # Downgrade to 0.3.0.
         install_version(release_source("3c9e8fe3"), server)
         assert "0.3.0" in server.start().status()["software"]
 
@@ -163,6 +184,7 @@ def test_downgrade_to_0_3_0_counts_shared_seat_that_was_borrowed(tmp_path):
             # F and G check in in opposite orders.
             remaining = [borrowed_id, shared_id] if feature == "F" else [shared_id, borrowed_id]
             while remaining:
+                # While either checkout remains, no other user or host gets the seat.
                 assert server.renews(shared_id) == (shared_id in remaining)
                 assert server.pool(feature)["in_use"] == 1
                 assert server.checkout(feature=feature, user="bob").problem == "seats-taken"
@@ -179,6 +201,7 @@ def test_downgrade_to_0_3_0_counts_shared_seat_that_was_borrowed(tmp_path):
 def test_triad_restores_released_seats_from_etcd_or_local_copy(
     fixture_dir, restored_from, tmp_path
 ):
+    """An upgraded triad restores seats from a release's etcd keys, or from its primary's files."""
     metadata, clock_offset_s = read_metadata(fixture_dir / "triad.json")
     with versioned_triad(tmp_path, CURRENT_SOURCE, clock_offset_s) as triad:
         if restored_from == "etcd":
@@ -187,6 +210,8 @@ def test_triad_restores_released_seats_from_etcd_or_local_copy(
             shutil.copytree(fixture_dir / "triad", triad.primary.state_dir)
         triad.start()
         assert_sample_records_preserved(triad, metadata)
+
+        # Since 0.3.0, etcd also holds the usage history, which has a denial for the user eve.
         if restored_from == "etcd" and fixture_dir.parent.name in DESKTOP_RELEASES:
             users = json.loads(run_admin_command(triad.primary, "report", "--json"))["users"]
             assert "eve" in {row["user"] for row in users}, "the keys history/ were not read"

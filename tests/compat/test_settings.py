@@ -35,7 +35,10 @@ def environment_variables(source):
 
 @pytest.mark.parametrize("commit", COMPARED_RELEASES)
 def test_released_settings_keep_their_effect(commit, current_effects, tmp_path):
-    """This includes the borrowed seats directory, where a release may have left a user's seats."""
+    """Each environment variable, file and INI key of an earlier release still has the same effect.
+
+    This includes the borrowed seats directory, where a release may have left a user's seats.
+    """
     old = record_setting_effects(release_source(commit), tmp_path.resolve())
     # ["1@palclient"] is the default result, which means that the release ignored the setting.
     supported = {name: effect for name, effect in old.items() if effect != ["1@palclient"]}

@@ -17,10 +17,11 @@ COMPUTER_A, COMPUTER_B, COMPUTER_C = (f"{number:012X}" for number in (0xA1, 0xB2
 
 
 def test_sales_made_by_0_4_0_survive_upgrade_and_downgrade(local_license, tmp_path, monkeypatch):
+    """The example shop works on a 0.4.0 database, which that release can still use."""
     released = runpy.run_path(str(release_examples_dir("a2207699") / "shop.py"))
     database = str(tmp_path / "shop.db")
     old_shop = released["Shop"](database, local_license.key)
-    # Order 17 allows two computers.
+    # Order 17 allows two computers: first C and A, then B in place of C. Order 18 is blocked.
     key = old_shop.sell("17", "Müller & Söhne", 2)
     blocked_key = old_shop.sell("18", "Example Ltd")
     for computer in (COMPUTER_C, COMPUTER_A):
@@ -32,12 +33,14 @@ def test_sales_made_by_0_4_0_survive_upgrade_and_downgrade(local_license, tmp_pa
         license_key: json.loads(old_shop.show(license_key)) for license_key in (key, blocked_key)
     }
 
+    # Upgrade: the sales are unchanged, a repeated order gets the same key, and the block holds.
     shop = example.Shop(database, local_license.key)
     for license_key, sale in before.items():
         assert sale.items() <= json.loads(shop.show(license_key)).items()
     assert shop.sell("17", "Müller & Söhne", 2) == key
     with pytest.raises(example.RequestRejected, match="no longer valid"):
         shop.activate_online(blocked_key, COMPUTER_A)
+
     # A and B have licenses for the whole term, so their activations do not lapse.
     later = example._today() + timedelta(300)
     monkeypatch.setattr(example, "_today", lambda: later)
@@ -46,16 +49,19 @@ def test_sales_made_by_0_4_0_survive_upgrade_and_downgrade(local_license, tmp_pa
     [line] = read_license_file(shop.activate_online(key, COMPUTER_A).encode()).features
     assert str(line.expiry) == before[key]["last_day"]
 
+    # Downgrade: the old shop can use a slot that the new one freed, and make new sales.
     shop.deactivate(key, COMPUTER_B)
     assert COMPUTER_C in old_shop.activate(key, COMPUTER_C)
     assert old_shop.sell("19", "Example Ltd") != key
 
 
 def test_subscription_from_0_5_0_survives_upgrade_and_covers_all_versions(local_license, tmp_path):
+    """The current example shop honors a subscription in a database written by release 0.5.0."""
     released = runpy.run_path(str(release_examples_dir("4c794396") / "shop.py"))
     database = str(tmp_path / "shop.db")
     old_shop = released["Shop"](database, local_license.key)
-    # The subscription allows one computer, which ends up being A.
+    # The subscription allows one computer. The publisher moves it away from C, the user deactivates
+    # it on B, and it ends up on A.
     key = old_shop.subscribe("17", "Müller & Söhne", 1, example._today() + timedelta(60))
     old_shop.activate_online(key, COMPUTER_C)
     old_shop.release(key, COMPUTER_C)
@@ -64,6 +70,7 @@ def test_subscription_from_0_5_0_survives_upgrade_and_covers_all_versions(local_
     old_shop.activate_online(key, COMPUTER_A)
     before = json.loads(old_shop.show(key))
 
+    # After the upgrade, order 17 only gains a field, and still only A can activate.
     shop = example.Shop(database, local_license.key)
     assert json.loads(shop.find("17")) == [before | {"last_asked": {}}]
     for computer, message in ((COMPUTER_B, "maximum number"), (COMPUTER_C, "moved to another")):
@@ -71,6 +78,8 @@ def test_subscription_from_0_5_0_survives_upgrade_and_covers_all_versions(local_
             shop.activate_online(key, computer)
     [line] = read_license_file(shop.activate_online(key, COMPUTER_A).encode()).features
     assert line.version == example.ALL_VERSIONS
+
+    # The old shop can still use the database.
     assert COMPUTER_A in released["Shop"](database, local_license.key).activate_online(
         key, COMPUTER_A
     )
@@ -80,9 +89,10 @@ def test_subscription_from_0_5_0_survives_upgrade_and_covers_all_versions(local_
 def test_stored_shop_database_survives_upgrade_and_downgrade(
     commit, local_license, tmp_path, monkeypatch
 ):
-    """The database has a sale, a blocked key, and a one-computer subscription.
+    """The example shop works on a release's database, which that release can still use.
 
-    The subscription was released from C, deactivated on B, and is active on A.
+    The database has a sale, a blocked key, and a one-computer subscription. The subscription was
+    moved away from computer C, deactivated on B, and is active on A.
     """
     fixture_dir = STORED_FIXTURES_DIR / commit / "subscriber"
     metadata = json.loads((fixture_dir / "facts.json").read_text())
@@ -91,6 +101,8 @@ def test_stored_shop_database_survives_upgrade_and_downgrade(
     today = datetime.fromtimestamp(wall_s, UTC).date()
     monkeypatch.setattr(example, "_today", lambda: today)
     database = str(shutil.copy(fixture_dir / "shop.db", tmp_path))
+
+    # Upgrade: the current shop shows every stored sale unchanged.
     shop = example.Shop(database, local_license.key)
     for sale in metadata["sales"].values():
         assert sale.items() <= json.loads(shop.show(sale["key"])).items()
@@ -101,10 +113,12 @@ def test_stored_shop_database_survives_upgrade_and_downgrade(
     )
 
     def activate(shop, name, computer):
+        """Activate the named sale on a computer, and return the license's version and expiry."""
         text = shop.activate_online(metadata["sales"][name]["key"], computer)
         [line] = read_license_file(text.encode()).features
         return line.version, str(line.expiry)
 
+    # The stored terms and restrictions still apply.
     purchased_terms = ("2.0", metadata["sales"]["sale"]["last_day"])
     assert activate(shop, "sale", COMPUTER_A) == purchased_terms
     assert activate(shop, "subscription", COMPUTER_A)[1] == str(today + timedelta(30))
@@ -124,6 +138,7 @@ def test_stored_shop_database_survives_upgrade_and_downgrade(
         activate(released_shop_class(database, local_license.key), "sale", COMPUTER_A)
         == purchased_terms
     )
+    # In 0.5.0, a subscription covered only one version.
     version = "1.0" if commit == "4c794396" else example.ALL_VERSIONS
     assert (
         activate(released_shop_class(database, local_license.key), "subscription", COMPUTER_B)[0]

@@ -76,10 +76,18 @@ def server(fixture_dir, tmp_path):
 
 @needs_linux("systemd")
 def test_released_unit_and_settings_file_restore_full_server_state(fixture_dir, server):
-    """Check usage by group, events, persistent warnings, seats and settings after an upgrade."""
+    """An upgraded server keeps the history, warnings, seats and settings of an earlier release.
+
+    The release's state was saved by ``programs/store_site.py``, along with the expected values.
+    """
     metadata, _ = read_metadata(fixture_dir / "single.json")
+
+    # The history has the usage by group, dee's idle check-in and bob's borrow ("loan").
     assert report_checkouts_by_group(server) == metadata["use"]
     assert {("idle", "dee"), ("loan", "bob")} <= set(read_events(server))
+
+    # Start with the arguments in the release's systemd unit. The server must remember that a rule
+    # excludes a current holder, and which key signed the previous license.
     unit = (fixture_dir / "palserver.service").read_text().replace("/FOLDER", str(server.directory))
     server.command[2:] = unit_command(unit, "ExecStart")[3:]
     server.start()
@@ -91,6 +99,7 @@ def test_released_unit_and_settings_file_restore_full_server_state(fixture_dir, 
         "POST", "/v1/renewals", {"ids": [metadata["grown"], metadata["guest"]]}
     )
     assert [result["ttl_s"] for result in renewed.body["results"].values()] == [600, 600]
+
     # The "guest" checkout shares a borrowed seat, and inherits it when that is checked in.
     assert server.pool()["in_use"] == 3
     assert server.checkin(metadata["loan"]).status < 300
@@ -200,16 +209,23 @@ def test_released_state_dirs_of_cloned_servers_count_history_once(fixture_dir, t
         prefix_file = shutil.copytree(fixture_dir / node.role, node.state_dir) / "prefix.json"
         prefix_state = json.loads(prefix_file.read_text())
         prefix_file.write_text(json.dumps(prefix_state | {"servers": triad.servername.split(",")}))
+
     master = triad.start()
     assert report_checkouts_by_group(master) == read_metadata(fixture_dir / "triad.json")[0]["use"]
     assert all(key.startswith(prefix_state["prefix"]) for key in read_etcd_keys(triad)[0])
+
+    # The event log has the release's election and idle check-in, plus the new election.
     assert [kind for kind, _ in read_events(master)].count("master") >= 2
     assert ("idle", "dee") in read_events(master)
 
 
 @needs_linux("SIGSTOP")
 def test_released_etcd_keys_restore_history_seats_and_health_warnings(fixture_dir, triad):
-    """The servers were cloned from one single server, whose history must be counted only once."""
+    """The current triad understands the keys that an earlier release wrote to etcd.
+
+    They hold four seats in use, the usage history, and a server's health report. The servers were
+    cloned from one single server, whose history must be counted only once.
+    """
     metadata, _ = read_metadata(fixture_dir / "triad.json")
     write_etcd_keys(triad, load_etcd_fixture(triad, fixture_dir / "etcd.json"))
     master = triad.start()
@@ -222,6 +238,7 @@ def test_released_etcd_keys_restore_history_seats_and_health_warnings(fixture_di
     health_report = {f"live/conditions/{standby.servername}": json.dumps(metadata["condition"])}
 
     def console_shows_warnings():
+        """Publish the stored report; return whether the console shows the start of each warning."""
         write_etcd_keys(triad, health_report)
         page = ConsoleClient(master).get_text()
         return all(

@@ -109,7 +109,11 @@ def subscriber(request, tmp_path, monkeypatch):
 
 
 def test_released_keys_renew_and_remain_usable_by_release(subscriber):
-    """Applications of both versions share the key file."""
+    """This version renews an earlier release's license keys, and that release can still use them.
+
+    Applications of both versions share the key file. It has four keys, whose features are named
+    after the outcome of their last renewal. The shop now renews each for 30 days.
+    """
     subscriber.install_key_file()
     subscriber.set_day(day=40)  # All stored licenses have expired.
     for feature in map(str.upper, OUTCOMES):
@@ -149,9 +153,10 @@ since_0_6_0 = pytest.mark.parametrize("subscriber", KEY_RELEASES[1:], indirect=T
 @since_0_6_0
 @pytest.mark.parametrize("has_notes", [True, False])
 def test_every_field_of_released_key_notes_affects_renewal_timing(subscriber, has_notes):
-    """The ``.notes`` file stores the renewal state that decides when the shop is called.
+    """The current client honors the renewal state that an earlier release saved in a .notes file.
 
-    Unreadable notes count as missing, so each field's effect must appear only with the file.
+    That state decides when the client calls the publisher's shop to renew a license key. Unreadable
+    notes count as missing, so each field's effect must appear with the file and vanish without it.
     """
     Path("noted.lic").replace("license.lic")
     # Remove the add-on's expired line, so that only the notes record it.
@@ -180,10 +185,15 @@ def test_every_field_of_released_key_notes_affects_renewal_timing(subscriber, ha
 
     ten_minutes = 600 / DAY_S
     effects = {
+        # The user has just clicked Buy, so the client checks again soon.
         "purchase_at": calls_shop("PAYING", ten_minutes),
+        # Seven calls in a row have failed, so the client backs off.
         "failures": not calls_shop("FAILING", ten_minutes),
+        # Another product activated this key last, but it still belongs to this one too.
         "products": calls_shop("SHARED", 2),
+        # An add-on has expired, so the client keeps trying to renew it.
         "dated_lines": calls_shop("LAPSED", 4, 4.1),
+        # The shop has refused this key for months, so the client calls less often.
         "refused_since": not calls_shop("CANCELED", 125, 127),
     }
     assert effects == dict.fromkeys(effects, has_notes)
@@ -211,6 +221,7 @@ def test_key_file_is_written_under_same_lock_as_in_release(subscriber, monkeypat
     (lock_path,) = path.parent.glob("*.lock")
 
     def replace(source, target, **kwargs):
+        """Wrap ``os.replace`` to record whether the lock is held when the key file is written."""
         if Path(target) == path:
             with lock_path.open("rb") as lock:
                 try:
@@ -221,6 +232,7 @@ def test_key_file_is_written_under_same_lock_as_in_release(subscriber, monkeypat
         real_replace(source, target, **kwargs)
 
     monkeypatch.setattr(os, "replace", replace)
+    # By day 40 the license has expired, so acquiring it renews the key and rewrites the file.
     subscriber.set_day(day=40)
     subscriber.acquire("ACCEPTED")
     assert set(was_locked) == {True}

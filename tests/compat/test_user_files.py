@@ -184,7 +184,10 @@ def test_license_can_be_issued_from_released_request_file(commit):
 def test_release_uses_licenses_issued_and_installed_by_current_version(
     commit, local_license, tmp_path
 ):
-    """Release 0.3.0 rejects the line with a ``trial_id``, but must still accept the others."""
+    """An earlier release accepts node-locked and trial licenses written by the current version.
+
+    Release 0.3.0 rejects the line with a ``trial_id``, but must still accept the others.
+    """
     last_day = datetime.now(UTC).date() + timedelta(days=5)
     for name, hostid, terms in (
         ("SOLD", f"HOSTNAME={socket.gethostname()}", {}),
@@ -194,6 +197,8 @@ def test_release_uses_licenses_issued_and_installed_by_current_version(
         features = [Feature(name, expires=last_day, **terms)]
         text = issue_license(local_license.key, vendor="v", features=features, hostid=hostid)
         palclient.install_license(text, **local_license.arguments)
+
+    # For each feature, the release prints the expiry date, or its cause for refusing the license.
     arguments = (local_license.path, local_license.key.public, "SOLD", "TRIAL", "MORE")
     output = release_source(commit).run(
         "local_licenses", *arguments, cwd=tmp_path, **home_environment(tmp_path)
@@ -204,9 +209,14 @@ def test_release_uses_licenses_issued_and_installed_by_current_version(
 
 @pytest.mark.parametrize("commit", DESKTOP_RELEASES)
 def test_license_refusal_causes_are_same_as_in_release(commit, tmp_path):
-    """Applications branch on ``cause``. Features A to G are each refused for a different one."""
+    """Applications branch on the ``cause`` of a refused license, so its values must not change.
+
+    The release and the current version each print the cause for seven unusable features.
+    """
     key = new_key()
     terms = "v 1.0 permanent uncounted HOSTID="
+    # A is for another computer, B has not started, C has expired, D was edited after signing, E has
+    # a platform restriction, F has another signer, and G is missing.
     lines = [
         make_signed_license(key, "", f"FEATURE A {terms}0200DEADBEEF"),
         make_signed_license(key, "", f"FEATURE B {terms}ANY START=1-jan-2999"),
@@ -216,6 +226,7 @@ def test_license_refusal_causes_are_same_as_in_release(commit, tmp_path):
         make_signed_license(new_key(), "", f"FEATURE F {terms}ANY"),
     ]
     (tmp_path / "a.lic").write_text("\n".join(lines))
+
     arguments = "a.lic", key.public.hex(), *"ABCDEFG"
     old, new = (
         source.run("local_licenses", *arguments, cwd=tmp_path, **home_environment(tmp_path))

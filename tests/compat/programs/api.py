@@ -42,12 +42,17 @@ def function_stub(name, value):
 
 
 def constructor_stub(cls):
-    """Yield the stub lines for a class's ``__init__``."""
+    """Yield stub lines with a class's constructor signature, for comparing APIs between versions.
+
+    Enums and classes with a built-in constructor yield nothing.
+    """
     if not inspect.isfunction(cls.__init__) or issubclass(cls, enum.Enum):
         return
     if list(inspect.signature(cls.__init__).parameters) != ["self", "members"]:
         yield from function_stub("__init__", cls.__init__)
-    elif fields := dataclasses.fields(cls):  # a `Value`, which takes its fields as **members
+    elif fields := dataclasses.fields(cls):
+        # palclient's value classes declare __init__(self, **members). Their real keyword arguments
+        # are their dataclass fields.
         parameters = [
             field.name
             + (
@@ -58,6 +63,7 @@ def constructor_stub(cls):
             for field in fields
         ]
         yield f"def __init__(*, {', '.join(parameters)}): ..."
+        # Add the marker that function_stub emits for every non-async function.
         yield "__init___is_sync: ..."
 
 
@@ -67,6 +73,8 @@ def class_body_stub(cls):
     Base classes and enum values become marker attributes, so that griffe reports changes to them.
     """
     yield from constructor_stub(cls)
+
+    # Collect the class and instance attributes that the project's own classes define.
     names = set()
     for base in cls.__mro__:
         if issubclass(base, BaseException) or base in {object, str, int, tuple}:
@@ -75,11 +83,13 @@ def class_body_stub(cls):
             names |= {*vars(base), *inspect.get_annotations(base)}
             with suppress(OSError, TypeError):  # generated, or built in
                 names |= set(re.findall(r"\bself\.(\w+)", inspect.getsource(base.__init__)))
+
     for name in sorted(names):
         if name.startswith("_") and name not in {f"__{dunder}__" for dunder in PUBLIC_DUNDERS}:
             continue
         value = getattr(cls, name, None)
         if fault := getattr(inspect.getattr_static(cls, name, None), "fault", None):
+            # A descriptor such as FakeNode.latency takes the arguments of its fault class.
             yield from function_stub(name, fault)
         elif not name.startswith("_") and (inspect.isfunction(value) or inspect.ismethod(value)):
             yield from function_stub(name, value)

@@ -33,7 +33,11 @@ def record_abbreviations(parser, command):
 
 
 def record_parser(parser, command):
-    """Record the arguments that a parser and its subcommands accept and require."""
+    """Describe a parser and its subcommands in the global lists ``accepts`` and ``requires``.
+
+    Each valid usage becomes one string, so that two versions' command lines can be compared as
+    sets.
+    """
     accepts.append(command)
     record_abbreviations(parser, command)
     position = 0
@@ -42,12 +46,16 @@ def record_parser(parser, command):
             for name, subparser in action.choices.items():
                 record_parser(subparser, f"{command} {name}")
             continue
+
+        # Positional arguments are identified by their position.
         position += not action.option_strings
+        # Sample numbers of values that each kind of nargs allows.
         counts_by_nargs = {None: [1], "?": [0, 1], "+": [1, 2], "*": [0, 1, 2], "...": [0, 1, 2]}
         for flag in action.option_strings or [f"argument {position}"]:
             name = f"{command}: {flag}"
             value_counts = counts_by_nargs.get(action.nargs, [action.nargs])
             accepts.extend(f"{name} with {count} values" for count in value_counts)
+            # "*" stands for any value, if the argument takes values but has no fixed choices.
             accepts.extend(
                 f"{name}={choice}" for choice in action.choices or ["*"] * any(value_counts)
             )

@@ -120,14 +120,14 @@ def make_interruption():
 
 
 def to_json(value):
-    """Return the public contents of an error, or of one of its attributes."""
+    """Convert an error, or one of its attributes, to JSON data for comparison between versions."""
     if isinstance(value, BaseException):
         names = [name for name in PUBLIC_ATTRIBUTES if hasattr(value, name)]
         contents = {name: to_json(getattr(value, name)) for name in names}
         return {"class": type(value).__name__, "str": str(value), **contents}
     if isinstance(value, tuple):
         return [to_json(item) for item in value]
-    if hasattr(value, "outcomes"):
+    if hasattr(value, "outcomes"):  # A redirect report, with one outcome per file.
         return [[row.path, row.status.value, row.reason] for row in value.outcomes]
     return repr(value) if isinstance(value, Probe) else value
 

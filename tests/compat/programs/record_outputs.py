@@ -169,6 +169,8 @@ def record_client_operations(triad):
             client.checkout("F")
         except palclient.SeatsTaken as error:
             record("SeatsTaken", vars(error))
+
+    # Record a timeout: the only listed server is a standby, and the master ignores clients.
     standby = triad.secondary.endpoint
     triad.primary.blackhole(clients_only=True)
     record_command("exec F --timeout 2 --servers", standby, "--", "x", label="with a silent master")

@@ -53,14 +53,21 @@ def store_redirect_files():
 
 
 def store_search_reports():
-    """Store redirect reports of an unrelated file and two invalid ones: one found, one named."""
+    """Save the CSV and JSON reports of a redirect dry run as fixtures.
+
+    They cover an unrelated INI file, an invalid one found by searching a directory, and an invalid
+    one named on the command line.
+    """
     Path("apps").mkdir()
     Path("apps/mail.ini").write_text("[SMTP]\nServerName=smtp.example.com\n")
     for name in ("apps/searched.ini", "named.ini"):
         Path(name).write_text("[License]\nSERVERNAME=@@\n")
+
     with open("search.json", "w") as file, redirect_stdout(file):
         options = "--port 2 --dry-run --report search.csv --json"
         main(["redirect", "apps", "named.ini", *options.split()])
+
+    # Replace the working directory with a placeholder, to make the reports portable.
     for name in ("search.csv", "search.json"):
         (fixture_dir / name).write_bytes(
             Path(name).read_bytes().replace(bytes(Path.cwd()), b"FOLDER")

@@ -65,12 +65,17 @@ def store_moved_server(temp_dir):
         ReleasedServerProcess(temp_dir / "old", source) as old,
         ReleasedServerProcess(temp_dir / "new", source) as new,
     ):
+        # Copy the old server's state to the new address.
         start_serving(old)
         old.stop()
         shutil.copytree(old.state_dir, new.state_dir)
+
+        # While the old server still runs, the new one waits, so that no seat is granted twice.
         statuses = [old.start().status()]
         start_waiting(new)
         store_server_state("moved-waiting", new, statuses)
+
+        # Once the old server has stopped, the new one serves.
         old.stop()
         start_serving(new)
         assert new.checkout(feature="G").status == 201
@@ -97,10 +102,15 @@ def store_server_info(triad, *, has_vote):
 
 
 def store_shrunk_triad(temp_dir):
-    """Turn a triad's primary into a single server. Store its state while waiting, then serving."""
+    """Turn a triad's primary into a single server, and save fixtures for upgrade tests on the way.
+
+    They are the primary's published server info with and without a voting etcd member, then the
+    single server's state while it waits for its previous peers to stop, and once it serves.
+    """
     with versioned_triad(temp_dir, source) as triad:
         primary, *peers = triad.nodes
         triad.write_license("PRIMARY_IS_MASTER")
+        # Give the primary its own address, as if it ran on a separate machine.
         primary.host = "127.0.0.2"
         for node in triad.nodes:
             node.license_file.write_text(
@@ -109,17 +119,21 @@ def store_shrunk_triad(temp_dir):
         triad.start()
         store_server_info(triad, has_vote=True)
         primary.stop()
-        # The etcd member on its own machine is down.
+
+        # Add an unreachable etcd member at the primary's address, so that it has no vote.
         primary.command[primary.command.index("--etcd") + 1] += (
             f",http://{primary.host}:{free_port()}"
         )
         primary.restart()
         store_server_info(triad, has_vote=False)
+
+        # The other two servers continue without the primary.
         primary.stop()
         triad.wait_until_serving()
         statuses = [node.status() for node in peers]
 
-        # Use another host ID, because only one server may run a license for each.
+        # Restart the primary as a single server, without the triad's flags. Use another host ID,
+        # because only one server may run a license for each.
         single_header = f"SERVER {primary.host} INTERNET={primary.host} {primary.port}\nVENDOR"
         primary.license_file.write_text(
             single_header + primary.license_file.read_text().partition("VENDOR")[2]
@@ -129,6 +143,7 @@ def store_shrunk_triad(temp_dir):
         # This writes served.json, although the server continues to wait.
         run_admin_command(primary, "reread", "--force")
         store_server_state("shrunk-waiting", primary, statuses)
+
         for node in peers:
             node.stop()
         start_serving(primary)

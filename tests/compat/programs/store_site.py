@@ -85,24 +85,34 @@ def configure_and_store_services(server):
 
 
 def store_single_server(server):
-    """Store a server's state with one example of each record added in 0.4.0.
+    """Run a server, and save its state as a fixture with each kind of record added in 0.4.0.
 
-    These are an extended TTL, a shared borrowed seat, an idle check-in, an interrupted borrow
-    extension, and a holder whom a new rule excludes.
+    ``single.json`` gets the checkout IDs and usage that the upgrade tests expect.
     """
     sign_license_with_new_key(server)
     server.start()
+
+    # cy holds an ordinary seat. bob's two checkouts share one, which the first then borrows.
     metadata = {"grown": server.checkout(user="cy").body["id"]}
     held_id, metadata["guest"] = (server.checkout(user="bob").body["id"] for _ in range(2))
     borrowed = server.checkout(user="bob", for_s=DAY_S, replaces=held_id).body
     assert borrowed["replaced"] == held_id
+
+    # Renew the two leases that are not borrowed until both have the extended TTL.
     renew = partial(server.request, "POST", "/v1/renewals", {"ids": list(metadata.values())})
     wait_until(lambda: str(renew().body["results"]).count("'ttl_s': 600") == 2, "grown ttls")
+
+    # dee's seat is checked in because it is idle.
     idle_ids = [server.checkout(user="dee").body["id"]]
     assert server.request("POST", "/v1/returns", {"ids": idle_ids, "idle": idle_ids}).status == 200
+
+    # A client crashes while extending a borrowed seat.
     source.run("interrupted_extension", server.servername, **home_environment(fixture_dir / "home"))
+
+    # A new rule excludes cy, who still holds a seat.
     (server.directory / "site.opt").write_text(f"{OPTIONS}EXCLUDE F USER cy\n")
     run_admin_command(server, "reread")
+
     server.stop()
     copy_to_fixtures(server.directory, ".", "palserver.ini", "site.opt")
     names = "seats.db seats.mark history.db hosts.db events.db groups.json signers.json denied.json"
@@ -119,7 +129,11 @@ def store_single_server(server):
 
 
 def store_triad(directory):
-    """Store a triad cloned from the single server. Its license expires soon, to cause a warning."""
+    """Run a triad, and save its state files and etcd keys as fixtures for upgrade tests.
+
+    Each server starts with a copy of the stored single server's state. The license expires in nine
+    days, so that the saved health report contains a warning.
+    """
     with versioned_triad(directory, source) as triad:
         last_day = time.strftime("%d-%b-%Y", time.gmtime(time.time() + 9 * DAY_S))
         triad.write_license(F=TERMS.replace("permanent", last_day))
@@ -130,20 +144,26 @@ def store_triad(directory):
             (node.directory / f"{triad.vendor}.opt").write_text(OPTIONS)
         master = triad.start()
         assert triad.checkout(user="bob").status == 201
+
+        # Wait until the tertiary's health report in etcd has a non-empty list of warnings.
         key = f"live/conditions/{triad.nodes[2].servername}"
         wait_until(lambda: b'["' in read_etcd_keys(triad)[0].get(key, [b""])[0], "a warning")
         metadata = {
             "condition": json.loads(read_etcd_keys(triad)[0][key][0]),
             "use": report_checkouts_by_group(master),
         }
+
         # Stop the master last, to avoid a failover.
         for node in sorted(triad.nodes, key=lambda node: node is master):
             node.stop()
+
+        # Save each server's files. The event log is saved only for the master.
         for node in triad.nodes:
             names = "history.db hosts.db single-history.db single-hosts.db prefix.json"
             copy_to_fixtures(
                 node.state_dir, node.role, *names.split(), *["events.db"] * (node is master)
             )
+
         keys = read_etcd_keys(triad)[0].items()
         save_json(
             "etcd.json", {key: value.decode(errors="surrogateescape") for key, (value, _) in keys}

@@ -51,13 +51,18 @@ def raise_network_error():
 
 
 def activate(license_file, name, *renewals, product="", add_on="", days_apart=0):
-    """Activate a feature's license key, then renew it once per shop callback in ``renewals``."""
+    """Activate a license key for the feature ``name``, renew it, and return the keyring.
+
+    Each callback in ``renewals`` supplies the shop's response to one renewal, at intervals of
+    ``days_apart``. ``add_on`` is extra license text that only the activation returns.
+    """
     responses = [lambda: issue(name, 30) + add_on, *renewals]
     shop_product = palclient.Product(
         product or name, activate=lambda *_: responses.pop(0)(), renews=True
     )
     keyring = Keyring(shop_product, license_file, (bytes.fromhex(publisher.public),), name, "1.0")
     keyring.activate(f"KEY-OF-{name}")
+
     for number, _ in enumerate(renewals, 1):
         now = time.time() + number * days_apart * 86_400
         with patch("palclient.client.wall_clock.read_clock", return_value=now):
@@ -74,15 +79,21 @@ def move_key_files(stem):
 
 
 def store_key_notes():
-    """Store one license key for each field of the renewal state in the ``.notes`` file."""
+    """Store license keys whose histories together set every field of the saved renewal state."""
+    # A key that two products share.
     activate("noted.lic", "SHARED")
     activate("noted.lic", "SHARED", product="OTHER")
+    # A key whose last seven renewals failed.
     activate("noted.lic", "FAILING", *[raise_network_error] * 7)
+    # A key whose user has just clicked Buy.
     activate("noted.lic", "PAYING").note_purchase(time.time())
+    # A key that the shop has refused twice, a month apart.
     activate("noted.lic", "CANCELED", refuse_renewal, refuse_renewal, days_apart=30)
+    # A key whose add-on expired and was not renewed.
     activate(
         "noted.lic", "LAPSED", lambda: issue("LAPSED", 31), add_on=issue("ADDON", 0), days_apart=2
     )
+
     move_key_files("noted")
 
 
@@ -134,14 +145,19 @@ def store_shop_database():
     }
     shop.activate(keys["sale"], computer_a)
     shop.upgrade(keys["sale"], "2.0")
+
+    # Remove a computer from the subscription in each way: by the publisher, and by the user.
     for computer_id, remove_computer in ((computer_c, shop.release), (computer_b, shop.deactivate)):
         shop.activate_online(keys["subscription"], computer_id)
         remove_computer(keys["subscription"], computer_id)
     shop.activate_online(keys["subscription"], computer_a)
+
+    # Also store a subscription license for this computer, which covers all versions.
     subscriber_key = shop.subscribe("20", "Example Ltd", 1, today + timedelta(90))
     Path("all-versions.lic").write_text(
         shop.activate_online(subscriber_key, palclient.computer_id())
     )
+
     shop.block(keys["blocked"])
     metadata["sales"] = {name: json.loads(shop.show(key)) for name, key in keys.items()}
 
