@@ -23,7 +23,10 @@ ORDERS = {
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    """A server with two license files per `ORDERS`. TAKEN's only 2.0 seat is checked out."""
+    """Yield a running server that licenses each feature twice: in a first order and a later one.
+
+    The only version 2.0 seat of the feature TAKEN is already checked out.
+    """
     with ServerProcess(tmp_path_factory.mktemp("server")) as server:
         header = server.license_file.read_text().partition("FEATURE")[0]
         first_order = later_order = header
@@ -33,6 +36,8 @@ def server(tmp_path_factory):
             later_order += f"{kind} {name} {server.vendor} {terms} SIGN=0123ABCE\n"
         server.license_file.write_text(first_order)
         server.license_file.with_name("later.lic").write_text(later_order)
+
+        # Serve the whole directory, so that both files are loaded.
         server.license_file = server.license_file.parent
         server.start()
         assert server.checkout(feature="TAKEN", version="2.0").status == 201

@@ -164,7 +164,10 @@ def test_offline_option_selects_between_server_and_borrowed_seat(
 
 
 def test_fallback_to_borrowed_seat_returns_grant_whose_response_was_lost() -> None:
-    """One checkout must not occupy two seats until the TTL expires."""
+    """The server grants a checkout, but the response is lost, so the client uses its borrowed seat.
+
+    The client must check in the unseen grant, or it would occupy two seats until the TTL expires.
+    """
 
     def count_grants():
         # Count log entries, because the extra seat may already have been returned.
@@ -182,12 +185,15 @@ def test_fallback_to_borrowed_seat_returns_grant_whose_response_was_lost() -> No
     ):
         master = triad.primary
         client.borrow("X", for_s=DAY_S)
+
+        # Drop all responses, and check out until the server has made a grant besides the borrow.
         master.lose_reply(1000, clients_only=True)
         for timeout in (0.3, 3.0, 20.0):  # on a busy machine the request may not leave in time
             lease = client.checkout("X", timeout=timeout)
             if count_grants() > 1:
                 break
             lease.checkin()
+
         with lease:
             assert lease.is_borrowed
             assert count_grants() > 1
@@ -211,7 +217,10 @@ def test_garbage_collected_lease_leaves_seat_borrowed_and_usable(triad: FakeTria
 
 @pytest.mark.parametrize("when", ["before", "after"])
 def test_closing_client_during_checkout_unlocks_borrowed_seat(triad: FakeTriad, when: str) -> None:
-    """The client closes just before or just after the checkout locks the seat."""
+    """The client closes just before or just after a checkout locks the borrowed seat's file.
+
+    The checkout must fail and release the lock, or no other client could use the seat.
+    """
     with Client(triad.servername) as client:
         client.borrow("X", for_s=3600)
         session = client._provider.open()
@@ -226,11 +235,13 @@ def test_closing_client_during_checkout_unlocks_borrowed_seat(triad: FakeTriad, 
 
         if when == "before":
             client.close()
+        # Run the checkout's two internal steps by hand. The first locks the seat and calls back.
         lease = checkout_borrowed_seat(session, request, close_client_on_new_lease, [], LeaseRecord)
         with pytest.raises(ClientClosed):
             session.start_offline_lease(request.id, lease)
     assert session.leases._offline_leases == {}
 
+    # A new client can use and return the seat, so it is no longer locked.
     with Client(triad.servername) as client:
         client.checkout("X", offline="prefer").checkin()
         client.return_borrowed("X")
@@ -319,13 +330,18 @@ def test_borrowed_seat_survives_disk_loss_of_each_node_in_turn() -> None:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         client.borrow("X", for_s=DAY_S)
         for node in triad.nodes:
+            # The remaining nodes still count the only seat as borrowed.
             node.kill()
             with pytest.raises(SeatsTaken):
                 client.checkout("X", timeout=WAIT_TIMEOUT_S, offline="never")
+
+            # Restart the node with its state erased, so that it must recover it from its peers.
             for name in ("ballot.json", "table.log"):
                 (node.folder / name).unlink()
             node.restart()
             triad.wait_until_serving(WAIT_TIMEOUT_S)
+
+        # An empty problem means that the seat is usable.
         assert [seat.problem for seat in client.borrowed()] == [""]
 
         client.return_borrowed("X")
@@ -344,6 +360,7 @@ def test_seat_stays_borrowed_if_return_reaches_no_server(triad: FakeTriad) -> No
 def test_borrow_list_works_with_missing_or_invalid_servername(
     triad: FakeTriad, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    """Listing borrowed seats reads only local files, so it needs no server configuration."""
     with Client(triad.servername) as client:
         client.borrow("X", for_s=DAY_S)
         for value in ("", "27000@a;27000@b"):
@@ -351,6 +368,8 @@ def test_borrow_list_works_with_missing_or_invalid_servername(
             assert cli.main(["borrow", "--list"]) == 0
             assert capsys.readouterr().out.startswith("X: 1 until ")
         client.return_borrowed("X")
+
+    # It does need an open client.
     with pytest.raises(ClientClosed):
         client.borrowed()
 
@@ -386,6 +405,7 @@ def test_borrow_and_return_commands_report_and_delete_expired_seat(
 
 def test_seat_cannot_be_returned_to_different_triad(triad: FakeTriad) -> None:
     """Otherwise its file would be deleted, while the original triad keeps it borrowed for days."""
+    # fakeserver.answer() creates a request handler that acts as the master of a new triad.
     other_triad = httpx.MockTransport(fakeserver.answer({"X": 1}))
     with (
         Client(triad.servername) as original_client,
@@ -414,12 +434,15 @@ def test_borrow_takes_no_seat_if_state_directory_is_unusable(
 
 
 def test_borrow_returns_seat_if_saving_grant_fails(state_dir: Path) -> None:
+    """A granted borrow (PUT) that cannot be saved is unusable, so it must be returned (DELETE)."""
+    # A request handler that acts as a master with one seat.
     mock_master = fakeserver.answer({"X": 1})
     request_methods = []
 
     def break_directory_and_respond(request: httpx.Request) -> httpx.Response:
         request_methods.append(request.method)
         if request.method == "PUT":
+            # Replace the client's state directory with a file, so that saving fails.
             (state_dir / "palclient").rename(state_dir / "moved")
             (state_dir / "palclient").write_text("")
         return mock_master(request)
@@ -482,7 +505,12 @@ def test_borrowed_seat_is_usable_on_full_disk(error_number: int) -> None:
 def test_write_protected_or_unlockable_borrowed_seat_is_not_used(
     borrowed_seat_file, error_number, is_lockable
 ) -> None:
+    """A borrowed seat needs a lock and a writable file, although a full disk alone is tolerated.
+
+    Here either writes are denied, or the disk is full and the lock file cannot be opened.
+    """
     if not is_lockable:
+        # A directory in place of the lock file makes locking fail.
         borrowed_seat_file.with_suffix(".lock").unlink()
         borrowed_seat_file.with_suffix(".lock").mkdir()
     with (

@@ -72,13 +72,16 @@ def get_server(tmp_path_factory):
     """A function that returns a running server of the given release, started on first use."""
     servers = {}
 
-    def start(version):
+    def start_server(version):
+        """Start a server of the given release, licensed for all ``FEATURES``, and return it."""
         directory = tmp_path_factory.mktemp(version) / "server"
         if version == CURRENT_RELEASE:
             server = stack.enter_context(ServerProcess(directory))
             server.write_license(**FEATURES)
             server.options_file.write_text("EXCLUDE_BORROW NO_BORROW0 USER ann\n")
             return server.start()
+
+        # An earlier release gets the same features, with a placeholder signature.
         server = stack.enter_context(ReleasedServerProcess(directory, release_source(version)))
         lines = [f"SERVER {HOST} ANY {server.port}", f"VENDOR {server.vendor}"]
         lines += [
@@ -89,7 +92,11 @@ def get_server(tmp_path_factory):
         return server.start()
 
     with ExitStack() as stack:
-        yield lambda version: servers.get(version) or servers.setdefault(version, start(version))
+        yield (
+            lambda version: (
+                servers.get(version) or servers.setdefault(version, start_server(version))
+            )
+        )
 
 
 @pytest.fixture
@@ -123,7 +130,11 @@ class IsolatedSeatPool:
         stack.callback(self._leases.clear)
 
     def new_client(self, pid=1, display=":0", servers=None):
-        """Return a client that imitates a process of ann@pc7, connected through `network`."""
+        """Return a client that imitates a process of ann@pc7, using this pool's faulty transport.
+
+        ``servers`` selects another server, usually an unreachable one, so the client does not
+        retry.
+        """
         holder = Holder(user="ann", host="pc7", display=display, pid=pid)
         return self._stack.enter_context(
             Client(
@@ -169,11 +180,14 @@ class FaultyTransport(httpx.BaseTransport):
             raise httpx.ConnectError("cut", request=request)
         if not self.fault or request.method != "PUT":
             return self.send(request)
+
         fault = self.fault
         self.fault = ""
         self.is_down = True
         if fault == "request dropped":
             raise httpx.ConnectError("cut", request=request)
+
+        # The request reaches the server now if only the response is lost, and otherwise later.
         self._delayed_request = request
         if fault == "response lost":
             self.deliver_delayed_request()
@@ -223,6 +237,8 @@ def test_lease_keeps_seat_if_borrow_gets_no_response(make_pool, version, fault):
     pool = make_pool(version=version)
     lease = pool.checkout()
     fail_with_fault(pool, fault, lease.borrow, for_s=DAY_S)
+
+    # Until then, the pool's only seat stays in use, and another client cannot return it.
     with Client(pool.server.servername) as other_client, pytest.raises(ConfigError):
         other_client.return_borrowed(pool.feature, timeout=0.1)
     assert not pool.has_free_seat()
@@ -269,6 +285,8 @@ def test_borrow_can_be_retried_after_lost_response(make_pool):
     pool = make_pool()
     lease = pool.checkout()
     fail_with_fault(pool, "response lost", lease.borrow, for_s=DAY_S)
+
+    # While the network is down, the first borrow is unresolved and blocks another.
     with pytest.raises(ConfigError) as exc_info:
         lease.borrow(for_s=DAY_S, timeout=0.05)
     assert "being borrowed or returned" in exc_info.value.user_message
@@ -327,12 +345,17 @@ def paused(server):
 @needs_posix("it stops a process")
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_lease_keeps_seat_if_async_borrow_times_out_or_is_cancelled(make_pool, is_cancelled):
-    async def scenario():
+    async def interrupt_borrow_and_check_lease():
+        """Abort a borrow while the server is paused; the lease must keep the pool's only seat."""
         async with AsyncClient(pool.server.servername, timeout=WAIT_TIMEOUT_S) as client:
             lease = await client.checkout(pool.feature)
+
+            # After 0.3 s, either wait_for cancels the call, or the call's own timeout expires.
             borrowing = lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S if is_cancelled else 0.3)
             with paused(pool.server), pytest.raises((TimeoutError, TriadUnavailable)):
                 await asyncio.wait_for(borrowing, 0.3 if is_cancelled else None)
+
+            # Wait until the client has cleaned up, or has wrongly freed the seat.
             wait_until(
                 lambda: pool.has_free_seat() or no_borrow_files_remain(), "the borrow is undone"
             )
@@ -341,7 +364,7 @@ def test_lease_keeps_seat_if_async_borrow_times_out_or_is_cancelled(make_pool, i
             assert pool.usage() == SeatUsage(in_use=1, borrowed=0)
 
     pool = make_pool()
-    asyncio.run(scenario())
+    asyncio.run(interrupt_borrow_and_check_lease())
 
 
 # --- extension ------------------------------------------------------------------------------------
@@ -395,6 +418,10 @@ def test_borrowed_seat_without_metadata_file_can_be_extended(make_pool):
 @pytest.mark.parametrize("version", [CURRENT_RELEASE, RELEASE_0_3])
 @pytest.mark.parametrize("fault", ["response lost", "request delayed"])
 def test_return_after_unconfirmed_extension_frees_seat(make_pool, version, fault):
+    """Extending a borrowed seat gets no response, so the server may or may not have applied it.
+
+    Returning the seat must free it either way, even if the extension request arrives afterwards.
+    """
     pool = make_pool(version=version)
     with (
         pool.new_client() as client,
@@ -406,6 +433,7 @@ def test_return_after_unconfirmed_extension_frees_seat(make_pool, version, fault
         assert lease.valid is True
         assert other_client.borrowed() == (seat,)
 
+        # The seat cannot be returned while the first client's lease uses it.
         with pytest.raises(ConfigError):
             other_client.return_borrowed(pool.feature, timeout=0.1)
         assert not pool.has_free_seat()
@@ -421,11 +449,15 @@ def test_return_after_unconfirmed_extension_frees_seat(make_pool, version, fault
 def test_lease_resolves_unconfirmed_extension_after_network_recovers(
     make_pool, fault, expected_days
 ):
-    """The extension applies if only its response was lost, but not if the request was delayed."""
+    """Extending a borrow from one day to two gets no response; the client must find out the result.
+
+    The borrow lasts two days if only the response was lost, and one if the request was delayed.
+    """
     pool = make_pool()
     lease = pool.checkout()
     original_seat = lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     fail_with_fault(pool, fault, lease.borrow, for_s=2 * DAY_S)
+
     pool.network.is_down = False
     metadata_file = Path(original_seat.path).with_suffix(".notes")
 
@@ -439,6 +471,8 @@ def test_lease_resolves_unconfirmed_extension_after_network_recovers(
         ),
         "the expiry is updated",
     )
+
+    # The lease can be extended again, and still uses only one seat.
     lease.borrow(for_s=3 * DAY_S, timeout=WAIT_TIMEOUT_S)
     assert pool.usage() == SeatUsage(in_use=1, borrowed=1)
 
@@ -448,6 +482,10 @@ def test_lease_resolves_unconfirmed_extension_after_network_recovers(
 
 @pytest.mark.parametrize("via_lease", [True, False])
 def test_lease_keeps_seat_ahead_of_queue_after_return_borrowed(make_pool, via_lease):
+    """Returning a borrowed seat turns it back into an ordinary seat of the running lease.
+
+    The pool's only seat must never be free in between, or bob, who is queued (202), would get it.
+    """
     pool = make_pool()
     client = pool.new_client()
     lease = pool.checkout(client)
@@ -458,6 +496,7 @@ def test_lease_keeps_seat_ahead_of_queue_after_return_borrowed(make_pool, via_le
             lease.return_borrowed(timeout=WAIT_TIMEOUT_S)
         else:
             client.return_borrowed(pool.feature)
+
         assert lease.valid is True
         assert lease.is_borrowed is False
         assert lease.borrowed_until is None
@@ -491,14 +530,21 @@ def test_lease_stays_valid_after_returning_borrowed_seat_to_old_server(
 
 
 def test_any_client_can_return_seat_borrowed_via_module_level_checkout(make_pool):
+    """Users of ``palclient.checkout`` have no client, so any in the process can return the seat.
+
+    The running lease then continues with an ordinary seat.
+    """
     pool = make_pool()
     with checkout(pool.feature, servers=pool.server.servername, timeout=WAIT_TIMEOUT_S) as lease:
         lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
+
+        # The client must still be connected to the triad that lent the seat.
         with (
             patch("palclient.core.seat_files.BorrowedSeatRecord.is_from", return_value=False),
             pytest.raises(ConfigError, match="another triad"),
         ):
             pool.new_client().return_borrowed(pool.feature)
+
         pool.new_client().return_borrowed(pool.feature)
         assert lease.valid is True
         assert lease.is_borrowed is False
@@ -550,11 +596,15 @@ def test_unconfirmed_return_limits_lease_to_one_ttl_and_is_retried(make_pool, ve
 
 
 def test_cancelled_async_return_completes_in_background(make_pool):
-    async def scenario():
+    async def cancel_return_and_check_lease():
+        """Cancel ``return_borrowed`` in flight; the lease must still get an ordinary seat."""
         return_processed = asyncio.Event()
 
         async def stall_first_return(request):
-            """Withhold the response to the checkout that replaces the borrowed seat."""
+            """Forward requests, but withhold the response to the first return of a borrowed seat.
+
+            A running lease returns it with a checkout request that ``replaces`` the borrowed seat.
+            """
             response = await real_transport.handle_async_request(request)
             if (
                 b"replaces" in request.content
@@ -582,7 +632,7 @@ def test_cancelled_async_return_completes_in_background(make_pool):
             assert pool.usage() == SeatUsage(in_use=1, borrowed=0)
 
     pool = make_pool()
-    asyncio.run(scenario())
+    asyncio.run(cancel_return_and_check_lease())
 
 
 # --- crash recovery -------------------------------------------------------------------------------
@@ -623,7 +673,11 @@ else:
 def test_checkout_recovers_seat_after_crash_during_borrow_extend_or_return(
     make_pool, operation, when, borrowed_days
 ):
-    """The child exits with code 9 just before or after it sends the operation's request."""
+    """An application crashes just before or after it sends a borrow, extend or return request.
+
+    The next checkout must recover the pool's only seat. An interrupted borrow or return leaves an
+    ordinary lease (``borrowed_days`` is 0); an extension applies only if it reached the server.
+    """
     pool = make_pool()
     command = [
         sys.executable,
@@ -635,7 +689,7 @@ def test_checkout_recovers_seat_after_crash_during_borrow_extend_or_return(
         when,
     ]
     result = subprocess.run(command, env=clean_environment(), timeout=WAIT_TIMEOUT_S, check=False)
-    assert result.returncode == 9
+    assert result.returncode == 9  # The exit code of the simulated crash.
     assert not pool.has_free_seat()
 
     lease = pool.checkout()
@@ -647,6 +701,7 @@ def test_checkout_recovers_seat_after_crash_during_borrow_extend_or_return(
 
 
 def test_shared_borrowed_seat_can_be_returned_only_by_last_user(make_pool):
+    """Three processes share a borrowed seat. None may return it while another still uses it."""
     pool = make_pool("ONE_SHARED_SEAT")
     first = pool.checkout()
     first.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
@@ -656,8 +711,11 @@ def test_shared_borrowed_seat_can_be_returned_only_by_last_user(make_pool):
     assert offline_lease.is_borrowed is True
     assert pool.usage() == SeatUsage(in_use=1, borrowed=1)
 
+    # Sharing does not turn one borrowed seat into two.
     with pytest.raises(TriadUnavailable, match="only 1 of the 2"):
         pool.checkout(pool.new_client(pid=4, servers=UNREACHABLE_SERVER), count=2)
+
+    # While two or more leases remain, neither a lease nor another process can return the seat.
     for leaving, staying in ((first, second), (offline_lease, second)):
         with pytest.raises(ConfigError) as exc_info:
             staying.return_borrowed(timeout=WAIT_TIMEOUT_S)
@@ -665,6 +723,8 @@ def test_shared_borrowed_seat_can_be_returned_only_by_last_user(make_pool):
         leaving.checkin()
         with pytest.raises(ConfigError, match="it is in use"):
             pool.new_client(pid=5).return_borrowed(pool.feature)
+
+    # The last lease can, and later checkouts share its ordinary seat.
     second.return_borrowed(timeout=WAIT_TIMEOUT_S)
     assert not pool.checkout(pool.new_client(pid=6)).is_borrowed
     assert pool.usage() == SeatUsage(in_use=1, borrowed=0)
@@ -724,6 +784,7 @@ def test_seat_borrowed_from_old_server_cannot_be_shared(make_pool):
 
 
 def test_expiring_lease_adopts_extension_made_by_another_process(make_pool):
+    """Two processes share a borrowed seat, and one extends it. The other must keep its lease."""
     pool = make_pool("ONE_SHARED_SEAT")
     first = pool.checkout()
     first.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
@@ -747,12 +808,16 @@ def test_refresh_adopts_extension_made_by_another_process(make_pool):
 
 
 def test_expired_shared_borrowed_seat_is_returned_by_last_user(make_pool):
+    """Two processes share the pool's only seat, which is borrowed. Their leases expire in turn.
+
+    The seat stays borrowed until the second lease expires. Then both reclaim an ordinary seat.
+    """
     pool = make_pool("ONE_SHARED_SEAT")
     first = pool.checkout()
     first.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
     second = pool.checkout(pool.new_client(pid=2))
 
-    # Expire the leases one at a time. The first gets no new seat until the second lets go.
+    # Move each lease's expiry into the past, and wake its renewal thread to notice that.
     for loss_count, lease in enumerate((first, second), 1):
         assert pool.usage() == SeatUsage(in_use=1, borrowed=1)
         lease._record.valid_until -= DAY_S
@@ -800,6 +865,10 @@ def test_old_client_reads_extended_seat_and_returns_it_only_when_unused(make_poo
 
 
 def test_unconfirmed_extension_by_old_client_does_not_free_seat_in_use(make_pool):
+    """An older client leaves a second, unconfirmed seat file when its extension gets no response.
+
+    Cleaning up that file must not return the pool's only seat while a lease still uses it.
+    """
     pool = make_pool()
     lease = pool.checkout()
     lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
@@ -813,6 +882,7 @@ def test_unconfirmed_extension_by_old_client_does_not_free_seat_in_use(make_pool
     )
     assert response.status == 201
 
+    # Other processes can neither take the seat nor return it.
     with pytest.raises(SeatsTaken):
         pool.checkout(pool.new_client(pid=2))
     with pytest.raises(ConfigError, match="it is in use"):
@@ -830,11 +900,14 @@ def test_unconfirmed_extension_by_old_client_does_not_free_seat_in_use(make_pool
     ],
 )
 def test_corrupt_metadata_file_is_ignored(make_pool, old, new):
+    """A borrowed seat can still be extended if the .notes file next to it is invalid."""
     pool = make_pool()
     lease = pool.checkout()
     metadata_file = Path(lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S).path).with_suffix(
         ".notes"
     )
+
+    # Each replacement corrupts the JSON syntax, the format version or a field.
     metadata_file.write_text(metadata_file.read_text().replace(old, new))
     assert [stored.read_metadata() for stored in borrowed_files.iter_stored_seats()] == [None]
     lease.borrow(for_s=2 * DAY_S, timeout=WAIT_TIMEOUT_S)
@@ -855,6 +928,8 @@ def test_borrow_denial_message_refers_to_borrowing_only(make_pool):
 
 
 def test_user_message_explains_why_return_failed(make_pool, get_server):
+    """Each reason why a borrowed seat cannot be returned has its own message for the end user."""
+
     def error_message(call, *arguments):
         with pytest.raises(ConfigError) as exc_info:
             call(*arguments, timeout=WAIT_TIMEOUT_S)
@@ -863,12 +938,16 @@ def test_user_message_explains_why_return_failed(make_pool, get_server):
     pool = make_pool()
     client = pool.new_client()
     lease = pool.checkout(client)
+
+    # No seat is borrowed yet.
     assert "nothing to return" in error_message(lease.return_borrowed)
     assert "nothing to return" in error_message(client.return_borrowed, pool.feature)
 
     lease.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
-    assert lease.borrow_limit_s == 720 * 3600
+    assert lease.borrow_limit_s == 720 * 3600  # The license allows 720 hours.
     lease.checkin()
+
+    # The seat is returned to a server that did not lend it.
     other_server_client = pool.new_client(servers=get_server(RELEASE_0_3).servername)
     assert "another license server" in error_message(
         other_server_client.return_borrowed, pool.feature
@@ -876,6 +955,8 @@ def test_user_message_explains_why_return_failed(make_pool, get_server):
 
     with pool.checkout(other_server_client, offline="prefer") as lease:
         assert "another license server" in error_message(lease.return_borrowed)
+
+    # The seat belongs to another user account.
     with patch.object(borrowed_files, "read_user_id", return_value="other"):
         assert "another computer or user" in error_message(client.return_borrowed, pool.feature)
 

@@ -86,7 +86,10 @@ def assert_stays_valid(lease, seconds):
 
 @pytest.mark.parametrize("wait", [0, None])
 def test_checkout_uses_borrowed_seat_when_pool_is_full(server, client, wait):
-    """The pool has one seat."""
+    """The pool's only seat is borrowed by this computer, so a checkout uses it instead of queuing.
+
+    It serves one lease at a time, and none with ``offline="never"``.
+    """
     server.start()
     client.borrow("F", for_s=DAY_S)
     with client.checkout("F", wait=wait) as lease:
@@ -102,6 +105,10 @@ def test_checkout_uses_borrowed_seat_when_pool_is_full(server, client, wait):
 
 @pytest.mark.parametrize("via_lease", [True, False])
 def test_borrow_converts_held_seat_without_interrupting_lease(server, client, events, via_lease):
+    """Follow a held seat through borrowing, extension, offline use and return.
+
+    The lease keeps its ID and is never lost, whether the lease or the client does the borrowing.
+    """
     server.start(THREE_SECOND_TTL)
     with client.checkout("F", version="0.5") as lease:
         original_id = lease.id
@@ -110,11 +117,14 @@ def test_borrow_converts_held_seat_without_interrupting_lease(server, client, ev
         assert lease.id == original_id
         assert seat.version == "0.5"
 
+        # No other client can return the seat while the lease uses it.
         with (
             Client(server.servername) as other_client,
             pytest.raises(ConfigError, match="it is in use"),
         ):
             other_client.return_borrowed("F")
+
+        # Borrowing again extends the same seat. The lease stays valid beyond the TTL of 3 s.
         extended_seat = (
             lease.borrow(for_s=2 * DAY_S) if via_lease else client.borrow("F", for_s=2 * DAY_S)
         )
@@ -125,6 +135,7 @@ def test_borrow_converts_held_seat_without_interrupting_lease(server, client, ev
 
     wait_for_event(events, Reacquired, 2)  # One for the borrow, one for its extension.
     assert [type(event) for event in events_of_type(events, Lost, Reacquired)] == [Reacquired] * 2
+
     # After check-in the lease cannot borrow, but the seat remains usable offline.
     with pytest.raises(LeaseLost):
         lease.borrow(for_s=DAY_S)
@@ -140,21 +151,27 @@ def test_borrow_converts_held_seat_without_interrupting_lease(server, client, ev
 
 
 def test_async_borrow_converts_held_seat(server):
-    async def scenario():
+    """Borrowing through the async lease or client reuses the held seat, the pool's only one."""
+
+    async def borrow_via_lease_then_client():
+        """Check that both ``borrow`` methods turn a held lease into a borrowed one."""
         async with AsyncClient(server.servername) as client:
             async with client.checkout("F") as lease:
                 await lease.borrow(for_s=DAY_S)
                 assert lease.is_borrowed is True
                 assert lease.valid is True
+
+            # The seat stays borrowed after check-in, so the next checkout uses it without queuing.
             async with client.checkout("F", wait=None) as lease:
                 assert lease.is_borrowed
             await client.return_borrowed("F")
+
             async with client.checkout("F") as lease:
                 await client.borrow("F", for_s=DAY_S)
                 assert lease.is_borrowed
 
     server.start()
-    asyncio.run(scenario())
+    asyncio.run(borrow_via_lease_then_client())
     assert server.pool()["in_use"] == 1
 
 
@@ -171,6 +188,10 @@ def test_denied_borrow_leaves_lease_unchanged(server, client):
 
 
 def test_lease_reacquires_seat_if_borrow_is_interrupted_after_grant(server, client, events):
+    """Ctrl-C arrives after the server has lent the seat, but before the client has saved that.
+
+    The client must undo the borrow, and leave the lease with an ordinary seat.
+    """
     server.start(THREE_SECOND_TTL)
     with client.checkout("F") as lease:
         with (
@@ -228,11 +249,17 @@ def test_checkout_does_not_use_borrowed_seat_returned_just_before_locking(server
 
 
 def test_lease_switches_to_borrowed_seat_when_server_becomes_unreachable(server, client, events):
+    """Another application on this computer borrows a seat, and then the server dies.
+
+    A running lease falls back to that seat, unless it was checked out with ``offline="never"``.
+    """
     server.write_license(F="permanent 3 BORROW=720")
     server.start(THREE_SECOND_TTL)
     with client.checkout("F") as lease, client.checkout("F", offline="never") as online_only_lease:
         with Client(server.servername) as other_client:
             other_client.borrow("F", for_s=DAY_S)
+
+        # Wait longer than the TTL of 3 s.
         server.kill()
         assert not lease.wait_lost(4)
         assert lease.is_borrowed is True
@@ -314,11 +341,16 @@ def test_expired_borrow_reacquires_server_seat_unless_disabled(server, client, e
 
 
 def test_idle_lease_releases_seat_and_touch_reacquires_it(server, client, events):
+    """``touch()`` records user activity. After 2 s without any, the lease gives up its seat.
+
+    The next touch reclaims a seat under the same lease ID, whether immediately or after a pause.
+    """
     server.options_file.write_text("TIMEOUT F 2\n")
     server.start(THREE_SECOND_TTL)
     with client.checkout("F") as lease:
         original_id = lease.id
         assert_stays_valid(lease, 2.5)  # The idle timer starts with the first touch().
+
         for occurrence in (1, 2):
             lease.touch()
             assert "idle for 2 s" in wait_for_event(events, Lost, occurrence).reason
@@ -337,6 +369,7 @@ def test_idle_lease_releases_seat_and_touch_reacquires_it(server, client, events
         for _ in range(35):
             lease.touch()
             assert_stays_valid(lease, 0.1)
+
     assert wait_for_event(events, Returned).confirmed
     assert server.pool()["in_use"] == 0
     assert {event.lease_id for event in events if hasattr(event, "lease_id")} == {original_id}
@@ -400,7 +433,11 @@ def test_lease_does_not_fall_back_to_removed_borrowed_seat(server, client, event
 
 
 def test_preferred_borrowed_seat_stops_being_used_after_removal(server, client):
-    """The first checkout still uses the seat, and discovers the removal in the background."""
+    """The administrator removes a borrowed seat on the server, but the client still has its file.
+
+    The first checkout still uses the seat, and discovers the removal in the background. Later ones
+    get a seat from the server.
+    """
     borrow_then_force_remove(server.start(), client)
 
     def checkout_uses_server():
@@ -427,16 +464,23 @@ def loss_message(lease):
 
 
 def test_lease_lost_message_names_cause(server, client):
+    """The message says whether a seat was taken while idle, revoked, or borrowed and expired."""
     server.options_file.write_text("TIMEOUTALL 1\n")
     server.start(THREE_SECOND_TTL)
+
     # The only seat goes to another lease while this one is idle.
     with client.checkout("F") as lease:
         lease.touch()
         with client.checkout("F", wait=WAIT_TIMEOUT_S):
+            # touch() returns None, and makes the lease try to reclaim a seat.
             wait_until(lambda: lease.touch() or "are in use" in loss_message(lease), "a denial")
+
+    # The administrator removes the holder.
     with client.checkout("F") as lease:
         server.run_command("remove", "F", server.pool()["holders"][0]["holder"]["user"])
         wait_until(lambda: "administrator has revoked" in loss_message(lease), "the removal")
+
+    # The borrow period expires.
     with client.checkout("F", reacquire="never") as lease:
         lease.borrow(for_s=2)
         wait_until(lambda: "borrowed license has expired" in loss_message(lease), "the expiry")

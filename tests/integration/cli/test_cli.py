@@ -322,12 +322,16 @@ def test_config_shows_effective_servername_and_its_source(
         f"SERVERNAME=27000@lic1,27000@lic2,27000@lic3\nfrom variable PALCLIENT_INI, file {ini}"
     )
     assert "note: LM_LICENSE_FILE is 27000@old (environment)" in captured.err
+
+    # The JSON output has the searched locations ("trail") and FLEXnet settings ("outranking").
     assert cli.main(["config", "--json"]) == 0
 
     report = json.loads(capsys.readouterr().out)
     assert report["servername"] == "27000@lic1,27000@lic2,27000@lic3"
     assert report["trail"][-1]["place"].endswith(str(ini))
     assert {setting["name"] for setting in report["outranking"]} == {"LM_LICENSE_FILE"}
+
+    # --servers takes precedence over the INI file.
     assert cli.main(["config", "--servers", "27000@other"]) == 0
     assert capsys.readouterr().out.startswith("SERVERNAME=27000@other\n")
 
@@ -363,13 +367,17 @@ def test_config_lists_flexnet_settings_when_servername_is_missing(
 def test_config_program_dir_finds_ini_file_of_another_application(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    """``--program-dir`` takes an application's directory or executable, which must exist."""
     (tmp_path / "risk.ini").write_text("[L]\nSERVERNAME=27000@a\n", encoding="ascii")
     program = tmp_path / "risk.exe"
     program.touch()
+
+    # Without --ini-name, only the default file names are searched.
     assert cli.main(["config", "--program-dir", str(tmp_path)]) == 2
 
     captured = capsys.readouterr().err
     assert f"directory of the application: {tmp_path / 'palclient.ini'}: no such file" in captured
+
     for path in (tmp_path, program):
         command = ["config", "--program-dir", str(path), "--ini-name", "risk.ini"]
         assert cli.main(command) == 0
@@ -598,9 +606,13 @@ EXIT_CODES_BY_SIGNAL = (
 @pytest.mark.slow
 @pytest.mark.parametrize("trigger_line", ["primary killed", "primary frozen"])
 def test_interrupted_demo_leaves_no_server_running(trigger_line: str, tmp_path: Path) -> None:
-    """This includes a server that the demo has suspended with SIGSTOP."""
+    """The demo gets a signal once it prints ``trigger_line``, after killing or freezing a server.
+
+    All servers must exit, including one that the demo has suspended with SIGSTOP.
+    """
 
     def interrupt_demo(signum: signal.Signals) -> None:
+        """Start the demo, send it ``signum`` midway, and check that its ports are freed."""
         directory = tmp_path / signum.name
         directory.mkdir()
         with PythonProcess(CLI_MAIN_CODE, "demo", environment={"TMPDIR": str(directory)}) as child:
@@ -609,10 +621,12 @@ def test_interrupted_demo_leaves_no_server_running(trigger_line: str, tmp_path: 
             child.process.send_signal(signum)
             assert child.wait_for_exit() == EXIT_CODES_BY_SIGNAL[signum]
         assert "Traceback" not in child.stderr
+
         ports = [int(entry.partition("@")[0]) for entry in servername.split(",")]
         wait_until(
             lambda: all(map(is_port_free, ports)), f"nobody has any of {ports} after {signum.name}"
         )
+        # After Ctrl-C, the demo must also remove its temporary files.
         if signum == signal.SIGINT:
             assert list(directory.iterdir()) == []
 

@@ -82,11 +82,14 @@ def test_healthy_triad_passes_all_applicable_checks(triad: FakeTriad) -> None:
     assert diagnosis.is_healthy
     assert diagnosis.conclusion == "No failure."
 
+    # This triad has no TLS or signatures, and no license file was given.
     skipped = [check.name for check in diagnosis.checks if check.verdict is not Verdict.OK]
     assert skipped == ["TLS", "signatures", "license file"]
     assert [check.code for check in diagnosis.checks] == [
         f"PAL-D{number:02}" for number in range(1, len(CHECKS) + 1)
     ]
+
+    # All five stages reported progress, and the doctor's test checkout was checked in.
     assert progress[-1] == (5, 5)
     assert triad.usage()["features"][0]["in_use"] == 0
 
@@ -223,12 +226,15 @@ def test_tls_check_fails_if_client_requires_tls_and_servers_lack_it(
 
 
 def test_doctor_diagnoses_triad_with_tls_and_signatures(tmp_path: Path) -> None:
+    """A healthy triad passes. A wrong publisher key and a frozen node each fail the right check."""
     with FakeTriad(
         features={"X": 3}, in_process=True, tls=True, signed=True, heartbeat_s=SLOW_HEARTBEAT_S
     ) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         ini = triad.write_ini(tmp_path / "x.ini")
         keys = triad.publisher_keys
+
+        # No license file is given, so only that check is skipped.
         checks = doctor(ini=ini, publisher_keys=keys).checks
         assert [check.name for check in checks if check.verdict is not Verdict.OK] == [
             "license file"
@@ -236,6 +242,7 @@ def test_doctor_diagnoses_triad_with_tls_and_signatures(tmp_path: Path) -> None:
 
         wrong_key_diagnosis = doctor(ini=ini, publisher_keys=["ab" * 32], timeout=TIMEOUT_S)
         assert first_failure(wrong_key_diagnosis) == ("PAL-D07", "not-signed")
+
         # A frozen node must be reported as unresponsive, not as a closed port.
         triad.tertiary.pause()
         frozen_diagnosis = doctor(ini=ini, publisher_keys=keys, timeout=TIMEOUT_S)
@@ -346,7 +353,11 @@ def test_flexnet_servers_are_diagnosed_from_lmstat_output(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The output comes from a file, or from running ``lmutil`` if it is on the PATH."""
+    """The doctor finds a FLEXnet triad's problem in ``lmstat`` output, from a file or ``lmutil``.
+
+    ``overrides`` changes a healthy report to show a stopped server or daemon, or a full pool.
+    ``expected_code`` is the check that must then fail first.
+    """
     fields = {
         "third": "license server UP v11.19.0",
         "daemon": "UP v11.19.0",
@@ -354,6 +365,8 @@ def test_flexnet_servers_are_diagnosed_from_lmstat_output(
     } | overrides
     path = tmp_path / "lmstat.txt"
     path.write_text(LMSTAT_TEMPLATE.format(servers="27000@lic1,27000@lic2,27000@lic3", **fields))
+
+    # These stubs stand in for FLEXnet servers, which do not speak HTTP.
     with ExitStack() as stack:
         ports = [
             stack.enter_context(
@@ -369,6 +382,7 @@ def test_flexnet_servers_are_diagnosed_from_lmstat_output(
             lmutil.chmod(0o755)
             monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
             diagnoses.append(doctor(servers=servers, timeout=TIMEOUT_S))
+
     for diagnosis in diagnoses:
         failure = diagnosis.first_failure
         assert (failure and failure.code) == expected_code, str(diagnosis)
@@ -460,21 +474,27 @@ def test_bundle_omits_password_in_url(tmp_path: Path) -> None:
 def test_bundle_always_omits_signatures_and_redacts_names_on_request(
     triad: FakeTriad, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """A support bundle has no signatures. ``redact`` also hides hosts, users and paths."""
     directory = tmp_path / "Acme Corp"
     directory.mkdir()
     ini = triad.write_ini(directory / "Acme Risk.ini")
     signature_tail = "7f00"
     monkeypatch.setenv("LM_LICENSE_FILE", f"27000@old.acme.example:{directory}/x.lic")
     monkeypatch.setenv("ACME_LICENSE_FILE", f'SIGN="00AA{signature_tail}"')
+
     for redact in (False, True):
         path = tmp_path / "bundle.zip"
         doctor(ini=ini).save(path, redact=redact)
         with zipfile.ZipFile(path) as file:
             texts = {name: file.read(name).decode() for name in file.namelist()}
         assert set(texts) == {"diagnosis.txt", "diagnosis.json", "servers.json", "system.json"}
+
+        # The check results, such as PAL-D16, are included, but not the signature.
         all_text = "\n".join(texts.values())
         assert "PAL-D16" in all_text
         assert signature_tail not in all_text
+
+        # The first five names appear unless redacted. The host and user name need not appear.
         names = ["acme.example", "Acme Corp", "Acme Risk", "127.0.0.1", str(tmp_path)]
         names += [name for name in (socket.gethostname(), getuser()) if name != "root"]
         assert [name in all_text for name in names[:5]] == [not redact] * 5
@@ -489,6 +509,7 @@ def test_bundle_always_omits_signatures_and_redacts_names_on_request(
 def test_doctor_command_prints_text_or_json(
     triad: FakeTriad, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    """The exit code is 0 if all checks pass, 1 if one fails, and 2 for an invalid argument."""
     command = ["doctor", "--servers", triad.servername, "--feature", "X"]
     assert cli.main(command) == 0
     captured = capsys.readouterr()
@@ -504,6 +525,8 @@ def test_doctor_command_prints_text_or_json(
     assert results["first_failure"] == "PAL-D14"
     assert {"code", "name", "verdict", "reason", "found", "advice"} == set(results["checks"][0])
     assert path.exists()
+
+    # A missing license file is also reported as JSON.
     assert cli.main([*command, "--json", "--license", str(tmp_path / "none")]) == 2
     assert json.loads(capsys.readouterr().out)["exit_code"] == 2
 

@@ -289,6 +289,11 @@ def test_signal_while_queued_cancels_checkout_and_exits(
 def test_lost_seat_is_reported_and_on_loss_stop_terminates_command(
     on_loss: str, exit_code: int
 ) -> None:
+    """When renewals fail, ``exec`` reports the lost seat on stderr.
+
+    With ``--on-loss stop`` it also terminates the command. With ``warn``, the command keeps running
+    and ``exec`` returns its exit code.
+    """
     master = StubMaster(ttl_s=b"0.6")
     program = "import sys; print('running', flush=True); sys.exit(int(sys.stdin.readline()))"
     with (
@@ -305,6 +310,8 @@ def test_lost_seat_is_reported_and_on_loss_stop_terminates_command(
         ) as child,
     ):
         child.wait_for_line("running")
+
+        # Reset the connection on every renewal, so that the lease expires.
         master.fault_prefix = "/v1/renewals"
         master.fault = faulty_servers.StubConnection.reset
         if on_loss == "warn":
@@ -313,6 +320,7 @@ def test_lost_seat_is_reported_and_on_loss_stop_terminates_command(
                 lambda: any(method == "PUT" for _, method, _ in master.request_log[request_count:]),
                 "the seat is claimed again, so it was lost",
             )
+            # Tell the command to exit with code 3.
             child.send_line("3")
         assert child.wait_for_exit() == exit_code
     assert "palclient: lost the seat for X: no master confirmed it in time" in child.stderr
@@ -391,18 +399,25 @@ def test_controlling_terminal_is_detected_when_stdin_is_redirected() -> None:
 
 
 def test_exec_honors_version_publisher_key_and_offline_options(tmp_path, monkeypatch):
+    """``palclient exec`` passes these options on to its checkout."""
     for name, value in home_environment(tmp_path).items():
         monkeypatch.setenv(name, value)
     with ServerProcess(tmp_path) as server:
         server.start()
 
         def run_exec(*flags):
+            """Run an empty command with a seat of F, and return the exit code."""
             servers = ["--servers", server.servername]
             return cli.main(["exec", *servers, *flags, "F", "--", sys.executable, "-c", ""])
 
+        # The license covers versions up to 1.0.
         assert run_exec("--version", "1.0") == 0
         assert run_exec("--version", "2.0") == ExitCode.DENIED
+
+        # A server that cannot be verified with this key counts as unreachable.
         assert run_exec("--publisher-key", "ab" * 32, "--timeout", "0") == ExitCode.UNREACHABLE
+
+        # With the server down, only a borrowed seat can be used, and only if --offline allows it.
         assert cli.main(["borrow", "--servers", server.servername, "F", "--for", "1h"]) == 0
 
         server.kill()

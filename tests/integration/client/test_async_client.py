@@ -104,7 +104,8 @@ def renewal_threads() -> set[threading.Thread]:
 def test_acheckout_works_as_awaitable_context_manager_and_task(
     triad: FakeTriad, count_seats: Callable[[str], int]
 ) -> None:
-    async def main() -> None:
+    async def check_out_in_three_ways() -> None:
+        """``async with``, ``await`` and a task must each yield a separate, working lease."""
         async with acheckout("X", servers=triad.servername) as entered_lease:
             awaited_lease = await acheckout("X", servers=triad.servername)
             task_lease = await asyncio.create_task(acheckout("X", servers=triad.servername))
@@ -112,6 +113,8 @@ def test_acheckout_works_as_awaitable_context_manager_and_task(
                 AsyncLease
             }
             assert await asyncio.to_thread(count_seats, "X") == 3
+
+            # The lease exposes the details of its grant.
             assert entered_lease.feature == "X"
             assert entered_lease.version == "0"
             assert entered_lease.count == 1
@@ -123,6 +126,7 @@ def test_acheckout_works_as_awaitable_context_manager_and_task(
             assert entered_lease.term >= 1
             assert str(entered_lease.master) in triad.servername
 
+            # Each lease can be checked in, explicitly or by leaving a block.
             await awaited_lease.checkin()
             await awaited_lease.checkin()  # a second check-in is a no-op
             async with task_lease:
@@ -133,11 +137,12 @@ def test_acheckout_works_as_awaitable_context_manager_and_task(
                 lease.ensure_held()
         assert "returned" in repr(entered_lease)
 
-    asyncio.run(main())
+    asyncio.run(check_out_in_three_ways())
 
 
 def test_status_and_usage_match_sync_client(triad: FakeTriad) -> None:
-    async def main() -> None:
+    async def compare_with_sync_client() -> None:
+        """Check that AsyncClient and Client report the same nodes and seat usage."""
         async with AsyncClient(triad.servername) as client:
             status = await client.status()
             usage = await client.usage()
@@ -148,7 +153,7 @@ def test_status_and_usage_match_sync_client(triad: FakeTriad) -> None:
             }
             assert usage == sync_client.usage()
 
-    asyncio.run(main())
+    asyncio.run(compare_with_sync_client())
 
 
 def test_default_client_and_its_leases_work_across_event_loops(
@@ -209,7 +214,8 @@ def test_cancelled_checkout_leaks_no_seat(
 ) -> None:
     """Cancel after each possible number of loop iterations, on new and reused connections."""
 
-    async def main() -> None:
+    async def cancel_checkout_at_each_step() -> None:
+        """Cancel checkouts after ever more loop iterations, and check that no seat stays in use."""
         leases = []
         async with AsyncClient(triad.servername) as client:
             for iterations in range(MAX_LOOP_ITERATIONS):
@@ -218,12 +224,14 @@ def test_cancelled_checkout_leaks_no_seat(
                         await run_and_cancel_after(iterations, new_client.checkout("MANY"))
                     )
                     leases.append(await run_and_cancel_after(iterations, client.checkout("MANY")))
+
+            # Checkouts that finished before their cancellation returned a lease.
             for lease in leases:
                 if lease is not None:
                     await lease.checkin()
             await async_wait_until(lambda: count_seats("MANY") == 0, "all seats are checked in")
 
-    asyncio.run(main())
+    asyncio.run(cancel_checkout_at_each_step())
 
 
 @pytest.fixture
@@ -267,6 +275,7 @@ def test_seat_granted_to_cancelled_checkout_is_checked_in(
     master = DelayedGrantServer(node)
 
     async def cancel_checkout(client: AsyncClient) -> None:
+        """Cancel a checkout just after the server grants it, and check that no seat leaks."""
         task = asyncio.create_task(client.checkout("X"))
         await async_wait_until(lambda: bool(master.checked_out_ids), "the seat is taken")
         master.may_respond.set()
@@ -305,7 +314,8 @@ def test_cancelled_checkin_still_returns_seat(
 def test_cancelled_checkout_leaves_queue(
     triad: FakeTriad, count_seats: Callable[[str], int]
 ) -> None:
-    async def main() -> None:
+    async def cancel_queued_checkout() -> None:
+        """Cancel a checkout that waits for a seat, and check that it leaves the server's queue."""
         # The feature LONELY has one seat.
         async with AsyncClient(triad.servername) as client, client.checkout("LONELY"):
             with pytest.raises(SeatsTaken):
@@ -316,7 +326,7 @@ def test_cancelled_checkout_leaves_queue(
                     await client.checkout("LONELY", wait=None)
             await async_wait_until(lambda: count_seats("LONELY") == 1, "only the holder remains")
 
-    asyncio.run(main())
+    asyncio.run(cancel_queued_checkout())
 
 
 # --- renewals and closing -------------------------------------------------------------------------
@@ -358,7 +368,8 @@ def test_garbage_collected_lease_warns_and_is_checked_in(
 def test_aclose_checks_in_all_leases_and_aborts_queued_checkout(
     triad: FakeTriad, count_seats: Callable[[str], int]
 ) -> None:
-    async def main() -> None:
+    async def close_busy_client() -> None:
+        """Close a client that holds seats and waits for another; none may remain on the server."""
         client = AsyncClient(triad.servername)
         leases = [await client.checkout("X") for _ in range(3)]
         # The feature LONELY has one seat. The count includes queued checkouts.
@@ -373,11 +384,15 @@ def test_aclose_checks_in_all_leases_and_aborts_queued_checkout(
         assert {lease.state for lease in (*leases, last_seat)} == {LeaseState.RETURNED}
         assert await asyncio.to_thread(count_seats, "X") == 0
         assert await asyncio.to_thread(count_seats, "LONELY") == 0
+
+        # A closed client rejects checkouts, and closing it again is harmless.
         with pytest.raises(ClientClosed, match="closed"):
             await client.checkout("X")
         await client.aclose()
 
-    asyncio.run(main())
+    asyncio.run(close_busy_client())
+
+    # Closing must not leak the event thread either.
     wait_until(
         lambda: "palclient-events" not in {thread.name for thread in threading.enumerate()},
         "no thread delivers events",
@@ -463,7 +478,8 @@ def test_checkout_rejected_after_signal_shutdown_raises_client_closed() -> None:
                 may_respond.wait(WAIT_TIMEOUT_S)
             connection.send(master.id_returned_response if is_checkout else master.respond(request))
 
-    async def main() -> None:
+    async def close_session_during_checkout() -> None:
+        """Shut down as the signal handler does; the pending checkout must raise ClientClosed."""
         client = AsyncClient(f"{server.port}@127.0.0.1")
         task = asyncio.create_task(client.checkout("X"))
         await async_wait_until(server.request_received.is_set, "the request has arrived")
@@ -476,7 +492,7 @@ def test_checkout_rejected_after_signal_shutdown_raises_client_closed() -> None:
         assert [request.split(b" ", 1)[0] for request in server.requests[:2]] == [b"PUT", b"DELETE"]
 
     with faulty_servers.StubServer(reject_checkout_late) as server:
-        asyncio.run(main())
+        asyncio.run(close_session_during_checkout())
 
 
 def test_checkout_aborted_after_close_sends_its_own_checkin() -> None:
@@ -493,7 +509,8 @@ def test_checkout_aborted_after_close_sends_its_own_checkin() -> None:
             requests_after_close.append(request)
             connection.send(master.respond(request))
 
-    async def main() -> None:
+    async def close_session_during_checkout() -> None:
+        """Close the session while a checkout is pending, which must then raise ClientClosed."""
         client = AsyncClient(f"{server.port}@127.0.0.1")
         task = asyncio.create_task(client.checkout("X", timeout=60))
         await async_wait_until(server.request_received.is_set, "the request has arrived")
@@ -506,7 +523,7 @@ def test_checkout_aborted_after_close_sends_its_own_checkin() -> None:
             await task
 
     with faulty_servers.StubServer(respond_only_after_close) as server:
-        asyncio.run(main())
+        asyncio.run(close_session_during_checkout())
     assert [request.split(b" ", 1)[0] for request in requests_after_close] == [b"DELETE"]
 
 
@@ -565,6 +582,7 @@ def test_wait_lost_returns_false_on_timeout_and_true_on_checkin(triad: FakeTriad
             await yield_to_loop()
             await lease.checkin()
             assert await asyncio.wait_for(wait_task, WAIT_TIMEOUT_S)
+            # The finished waits must not leak their callbacks.
             assert not lease._session.pool.events.wake_callbacks
 
     asyncio.run(main())
@@ -629,13 +647,15 @@ def test_events_arrive_in_order_on_loop_even_if_listeners_raise(triad: FakeTriad
 
         return listener
 
-    async def main() -> None:
+    async def check_event_delivery() -> None:
+        """Check that failing client and lease listeners get each event in order, on this thread."""
         async with AsyncClient(
             triad.servername, on_event=make_failing_listener("client")
         ) as client:
             for _ in range(3):
                 async with client.checkout("X", on_event=make_failing_listener("lease")):
                     pass
+
         assert [type(event) for scope, event in received if scope == "lease"] == [
             Acquired,
             Returned,
@@ -649,7 +669,7 @@ def test_events_arrive_in_order_on_loop_even_if_listeners_raise(triad: FakeTriad
         assert len({event.lease_id for event in client_events}) == 3
         assert listener_thread_ids == {threading.get_ident()}
 
-    asyncio.run(main())
+    asyncio.run(check_event_delivery())
 
 
 def test_client_wide_event_reaches_listener_of_several_leases_once(
@@ -671,7 +691,8 @@ def test_client_wide_event_reaches_listener_of_several_leases_once(
 def test_listener_can_start_task_that_checks_out(
     triad: FakeTriad, count_seats: Callable[[str], int]
 ) -> None:
-    async def main() -> None:
+    async def check_out_from_listener() -> None:
+        """Check that a listener can start a checkout on the same client without deadlock."""
         tasks: list[asyncio.Task[None]] = []
 
         async def check_out_other_feature() -> None:
@@ -687,7 +708,7 @@ def test_listener_can_start_task_that_checks_out(
                 await asyncio.gather(*tasks)
             assert tasks
 
-    asyncio.run(main())
+    asyncio.run(check_out_from_listener())
     assert count_seats("LONELY") == 0
 
 
@@ -747,13 +768,15 @@ def find_error_mismatches(servernames: list[str], timeout_s: float) -> list[str]
         with Client(servername) as client:
             client.checkout("X", timeout=timeout_s)
 
-    async def main() -> list[str]:
+    async def compare_client_errors() -> list[str]:
+        """Run all async and sync checkouts concurrently, and list the errors that differ."""
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(len(servernames)))
         async_errors = asyncio.gather(*map(check_out_async, servernames), return_exceptions=True)
         sync_errors = asyncio.gather(
             *(asyncio.to_thread(check_out_sync, servername) for servername in servernames),
             return_exceptions=True,
         )
+
         mismatches = []
         for behavior, async_error, sync_error in zip(
             FAULTY_BEHAVIORS, await async_errors, await sync_errors, strict=True
@@ -767,7 +790,7 @@ def find_error_mismatches(servernames: list[str], timeout_s: float) -> list[str]
                 )
         return mismatches
 
-    return asyncio.run(main())
+    return asyncio.run(compare_client_errors())
 
 
 def test_faulty_servers_cause_same_errors_as_in_sync_client() -> None:
@@ -833,13 +856,14 @@ def test_concurrent_checkouts_survive_failover(tmp_path: Path) -> None:
     Existing leases stay valid, and each seat is counted once.
     """
 
-    async def main(triad: FakeTriad) -> None:
+    async def kill_master_under_load(triad: FakeTriad) -> None:
+        """Kill the master while 16 tasks check out; none may fail, lose a seat or leak one."""
         async with AsyncClient(triad.servername, timeout=10) as client:
             held_leases = [await client.checkout("X") for _ in range(5)]
             should_stop = False
             checkouts = 0
 
-            async def worker() -> None:
+            async def check_out_repeatedly() -> None:
                 nonlocal checkouts
                 while not should_stop:
                     async with client.checkout("X") as lease:
@@ -848,7 +872,7 @@ def test_concurrent_checkouts_survive_failover(tmp_path: Path) -> None:
 
             async with asyncio.TaskGroup() as group:
                 for _ in range(16):
-                    group.create_task(worker())
+                    group.create_task(check_out_repeatedly())
                 await async_wait_until(lambda: checkouts > 50, "checkouts succeed")
 
                 await asyncio.to_thread(triad.primary.kill)
@@ -868,7 +892,7 @@ def test_concurrent_checkouts_survive_failover(tmp_path: Path) -> None:
 
     with FakeTriad(features={"X": 30}, state_dir=tmp_path, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
-        asyncio.run(main(triad))
+        asyncio.run(kill_master_under_load(triad))
 
 
 # --- injected transports --------------------------------------------------------------------------
@@ -881,7 +905,8 @@ def test_injected_transport_carries_checkout_renewal_and_checkin(
     """``transport`` also accepts an ``httpx.AsyncClient``, which ``aclose`` must leave open."""
     methods: list[str] = []
 
-    async def handler(request: httpx.Request) -> httpx.Response:
+    async def forward_to_stub_server(request: httpx.Request) -> httpx.Response:
+        """Record the request's method, and relay it to the stub server as raw HTTP."""
         methods.append(request.method)
         head = (
             f"{request.method} {request.url.raw_path.decode()} HTTP/1.1\r\nContent-Length:"
@@ -893,8 +918,9 @@ def test_injected_transport_carries_checkout_renewal_and_checkin(
             int(status.split()[1]), headers={"Content-Type": "application/json"}, content=body
         )
 
-    async def main() -> None:
-        mock = httpx.MockTransport(handler)
+    async def use_lease_over_mock_transport() -> None:
+        """Check that checkouts (PUT), renewals (POST) and check-ins (DELETE) use the transport."""
+        mock = httpx.MockTransport(forward_to_stub_server)
         http_client = httpx.AsyncClient(transport=mock)
         async with (
             http_client,
@@ -913,7 +939,7 @@ def test_injected_transport_carries_checkout_renewal_and_checkin(
             assert not http_client.is_closed
         assert methods == ["PUT", "DELETE", "PUT", "POST", "DELETE"]
 
-    asyncio.run(main())
+    asyncio.run(use_lease_over_mock_transport())
 
 
 def test_checkout_and_acheckout_take_seats_from_same_pool(

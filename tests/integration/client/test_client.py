@@ -357,6 +357,7 @@ def test_unreachable_servers_are_listed_in_error(tmp_path: Path) -> None:
             client.checkout("X", timeout=0.6)
         assert_error_lists_all_servers(caught.value, servername)
         assert caught.value.code == -15  # FLEXnet: cannot connect to the server
+
         # A checkout does not wait until Windows reports a refusal. Wine reports it immediately.
         is_refusal_slow = CONNECTION_REFUSED_DELAY_S > 0 and not IS_WINE
         outcome = "timed out" if is_refusal_slow else "refused"
@@ -364,6 +365,8 @@ def test_unreachable_servers_are_listed_in_error(tmp_path: Path) -> None:
             (outcome, False)
         }
         assert ("too short for Windows" in str(caught.value)) == is_refusal_slow
+
+        # A zero timeout, which disables retries, raises the same error.
         with pytest.raises(NoServerReachable):
             client.checkout("X", timeout=0)
 
@@ -758,6 +761,7 @@ def test_process_exit_frees_seats_on_server(shared_triad: FakeTriad) -> None:
 
 def test_process_exits_cleanly_when_checkins_time_out() -> None:
     def assert_clean_exit(fault: Callable[[faulty_servers.StubConnection], None]) -> None:
+        """Check that a process holding seats exits silently although ``fault`` stalls check-ins."""
         master = StubMaster()
         with (
             triad_with_silent_standbys(master) as (_, servername),
@@ -765,7 +769,7 @@ def test_process_exits_cleanly_when_checkins_time_out() -> None:
         ):
             child.wait_for_line("held")
             master.fault = fault
-            child.send_line()
+            child.send_line()  # Tell the program to exit.
             assert child.wait_for_exit() == 0
             assert child.stderr == ""
 
@@ -799,6 +803,7 @@ def test_checkin_during_network_fault_is_reported_as_unconfirmed() -> None:
 
 @pytest.mark.slow
 def test_wait_lost_returns_before_server_confirms_checkin() -> None:
+    """``wait_lost`` also returns when the lease is checked in, without waiting for the network."""
     master = StubMaster()
     with faulty_servers.StubServer(master) as server, Client(f"{server.port}@127.0.0.1") as client:
         lease = client.checkout("X")
@@ -906,11 +911,15 @@ def test_garbage_collected_lease_warns_and_is_checked_in(shared_triad: FakeTriad
 
 @pytest.mark.parametrize("is_refused", [False, True], ids=["granted", "refused"])
 def test_close_during_checkout_raises_client_closed_and_sends_checkin(*, is_refused: bool) -> None:
-    """The response arrives after the close. The checkout may then repeat the check-in (DELETE)."""
+    """Closing checks in the pending checkout's ID (DELETE), in case the server grants it.
+
+    The grant or refusal arrives after the close. The checkout may then repeat the check-in.
+    """
     master = StubMaster()
     may_respond = threading.Event()
 
     def delay_checkout_response(connection: faulty_servers.StubConnection) -> None:
+        """Delay each checkout until ``may_respond`` is set, then grant or refuse it."""
         while request := connection.read_request():
             is_checkout = request.startswith(b"PUT")
             if is_checkout:
@@ -964,6 +973,7 @@ def test_lease_is_suspect_during_network_fault_and_recovers() -> None:
     """A suspect lease is still valid, but its renewal is overdue."""
 
     def check_recovery(fault: Callable[[faulty_servers.StubConnection], None]) -> None:
+        """Check that a lease stays valid while ``fault`` blocks renewals, then recovers."""
         master = StubMaster(ttl_s=b"1.5")
         with (
             faulty_servers.StubServer(master) as server,

@@ -73,7 +73,8 @@ def test_nonblocking_close_aborts_checkout_without_waiting_for_checkin() -> None
     """The thread in ``checkout`` must exit while the server still withholds its responses."""
     thread_had_exited: list[bool] = []
 
-    def serve(connection: faulty_servers.StubConnection) -> None:
+    def stall_checkout_and_observe_checkin(connection: faulty_servers.StubConnection) -> None:
+        """Never respond. When the check-in arrives, record whether the checkout's thread exits."""
         # The first connection carries the checkout.
         if (
             b"/v1/checkouts" in connection.read_request().partition(b"\r\n")[0]
@@ -85,7 +86,7 @@ def test_nonblocking_close_aborts_checkout_without_waiting_for_checkin() -> None
             thread.join(1)
             thread_had_exited.append(not thread.is_alive())
 
-    with faulty_servers.StubServer(serve) as server:
+    with faulty_servers.StubServer(stall_checkout_and_observe_checkin) as server:
         client = Client(f"{server.port}@127.0.0.1")
         thread = threading.Thread(target=partial(pytest.raises, ClientClosed, client.checkout, "X"))
         thread.start()

@@ -61,6 +61,7 @@ def test_leases_of_every_api_move_to_new_server_after_redirect(
     command = ["exec", "F", "--ini", str(ini), "--on-loss", "stop", "--", sys.executable]
 
     async def hold_seats_during_redirect(new_server):
+        """Hold seats through every client API, and check that they all move to ``new_server``."""
         options = {"ini": ini, "on_event": events.append}
         httpx_client = AsyncClient(transport=httpx.AsyncHTTPTransport(), **options)
         seat_pool = SharedSeatPool("F", 2, on_change=lambda: None, wait=0, ini=ini)
@@ -76,6 +77,7 @@ def test_leases_of_every_api_move_to_new_server_after_redirect(
                     palclient.checkout("F", **options) as sync_lease,
                     palclient.seat("F", **options) as shared_lease,
                 ):
+                    # Point the INI file at the new server, then kill the old one.
                     plan_redirect(ini, to=new_server.servername).apply(journal=tmp_path / "journal")
                     old_server.kill()
 

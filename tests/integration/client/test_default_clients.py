@@ -56,7 +56,10 @@ def test_ini_files_with_same_servers_share_session_and_renewal_thread(ini_files)
 
 
 def test_seat_caches_are_bounded_but_keep_seat_in_use(ini_files):
-    """The fixture limits each cache to 4 entries. All 40 INI files list the same servers."""
+    """``seat()`` shares one checkout between callers. Cache eviction must not cause a second one.
+
+    The fixture limits each cache to 4 entries. All 40 INI files list the same servers.
+    """
     with palclient.seat("F", ini=ini_files[0]) as held_lease:
         for path in ini_files:
             with palclient.seat("F", ini=path) as lease:
@@ -64,7 +67,7 @@ def test_seat_caches_are_bounded_but_keep_seat_in_use(ini_files):
         # Each INI path is a cache key for the same shared seat.
         assert len(held_lease._shared.keys) == 4
 
-        # Each unknown feature creates a manager. These must not evict the one in use.
+        # Each unknown feature adds a cache entry. These must not evict the one in use.
         for number in range(12):
             with pytest.raises(palclient.CheckoutDenied):
                 palclient.seat(f"G{number}", ini=ini_files[0])
@@ -75,6 +78,8 @@ def test_seat_caches_are_bounded_but_keep_seat_in_use(ini_files):
 
 @pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="it counts in /proc")  # noqa: PTH112
 def test_many_distinct_settings_leak_no_threads_or_descriptors(triad):
+    """The module-level ``checkout`` keeps only a bounded number of idle sessions open."""
+
     def count_threads_and_descriptors():
         threads = count_threads("renewal") + count_threads("call")
         return threads, len(os.listdir("/proc/self/fd"))  # noqa: PTH208
@@ -85,11 +90,13 @@ def test_many_distinct_settings_leak_no_threads_or_descriptors(triad):
         palclient.checkout("F", servers=triad.servername, access_key=f"key-{number:028}").checkin()
 
     max_sessions = MAX_IDLE_SESSIONS + 1
-    # A connection has a descriptor at each end, and a renewal thread has two.
+    # Each session has four descriptors: both ends of its connection, and two for its renewal
+    # thread. Allow a margin of eight.
     wait_until(
         lambda: count_threads_and_descriptors()[1] <= descriptors_before + 4 * max_sessions + 8,
         "the sessions are retired",
     )
+    # Each session has at most one renewal thread and one call thread.
     wait_until(
         lambda: count_threads_and_descriptors()[0] <= threads_before + 2 * max_sessions,
         "their threads have ended",
@@ -111,6 +118,7 @@ def test_blocked_listener_does_not_delay_events_of_another_client(ini_files, che
         for _ in range(2):
             palclient.checkout("F", ini=ini_files[0], on_event=blocking_listener).checkin()
         with check_out("F", ini=ini_files[1], on_event=events.append) as lease:
+            # Emit a second event after Acquired. Both must arrive while the first listener blocks.
             lease._session._report(palclient.Resumed(gap_s=3))
             wait_until(lambda: len(events) >= 2, "the other listener has its events")
     finally:

@@ -116,6 +116,8 @@ def test_client_wide_event_reaches_listener_of_several_leases_once() -> None:
         Client(servername, on_event=via_client) as client,
         ExitStack() as leases,
     ):
+        # Register each listener on two leases: a bound method, a callable object, and the client's
+        # own listener.
         for listener in (
             via_method.record,
             via_call,
@@ -126,6 +128,7 @@ def test_client_wide_event_reaches_listener_of_several_leases_once() -> None:
         ):
             leases.enter_context(client.checkout("X", on_event=listener))
 
+        # Emit one client-wide event, then wait for all 5 + 5 + 13 deliveries.
         client._provider.open()._report(Resumed(gap_s=3))
         wait_until(lambda: Resumed(gap_s=3) in via_client.events, "Resumed is delivered")
         leases.close()
@@ -354,6 +357,7 @@ def test_counters_are_snapshots_of_checkouts_and_renewals() -> None:
 
 
 def test_with_options_changes_defaults_but_shares_connection() -> None:
+    """``with_options`` returns a view of the same client, with its own validated defaults."""
     events: list[Event] = []
     holder = Holder(user="ann", host="pc7")
     with run_stub_master() as (stub_master, servername), Client(servername, timeout=9) as client:
@@ -365,6 +369,7 @@ def test_with_options_changes_defaults_but_shares_connection() -> None:
             on_event=events.append,
         )
 
+        # Both use one connection, but only the derived client's lease notifies the listener.
         with derived.checkout("X"), client.checkout("X"):
             wait_until(lambda: bool(events), "Acquired is delivered")
         assert {connection_number for connection_number, _, _ in stub_master.request_log} == {0}
@@ -376,6 +381,7 @@ def test_with_options_changes_defaults_but_shares_connection() -> None:
             derived.checkout("X")
         stub_master.fault = None
 
+        # The options are inherited by further views, and leave the original client unchanged.
         assert derived.with_options()._defaults == derived._defaults
         assert (
             client._provider.open().create_request_context(derived._defaults.retry).policy.stagger_s
@@ -388,6 +394,7 @@ def test_with_options_changes_defaults_but_shares_connection() -> None:
         with pytest.raises(ConfigError):
             client.with_options(reacquire="perhaps")
 
+        # Closing either one closes both.
         derived.close()
         assert client.is_closed
 
@@ -629,7 +636,10 @@ def test_unchanged_queue_position_is_logged_once(caplog):
 def test_ttl_shorter_than_failover_time_warns_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """The stub master reports a failover time of 79 s."""
+    """Leases of 0.6 s would expire during the 79 s failover that the stub master reports.
+
+    The client queries that time once and logs one warning, regardless of leases and renewals.
+    """
     with (
         caplog.at_level(logging.WARNING, logger="palclient"),
         run_stub_master(ttl_s=b"0.6") as (stub_master, servername),
@@ -649,6 +659,7 @@ def test_ttl_shorter_than_failover_time_warns_once(
     assert warning.startswith(
         "leases of 0.6 s are too short for a triad whose failover takes up to 79 s"
     )
+    # The warning recommends the shortest TTL that survives such a failover.
     assert "at least 133.1 s" in warning
 
 
@@ -657,7 +668,10 @@ def test_ttl_shorter_than_failover_time_warns_once(
 
 @pytest.mark.long
 def test_many_leases_share_renewal_thread_and_use_at_most_1_kib_each() -> None:
-    """With 300 leases, the tables have the same relative spare capacity as with 10,000."""
+    """Holding many leases must need only one renewal thread and little memory.
+
+    With 300 leases, the client's hash tables have the same relative spare capacity as with 10,000.
+    """
     lease_count = 300
     threads_before = set(threading.enumerate())
     with null_node() as port, Client(f"{port}@127.0.0.1") as client:

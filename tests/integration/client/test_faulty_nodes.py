@@ -227,16 +227,24 @@ FAILURE_CASES = {
 def test_error_lists_failure_of_each_faulty_server(
     failure: FailureCase, make_client: Callable[[str], Client]
 ) -> None:
-    """Each of the error's probes records one request attempt, and why it failed."""
+    """All three servers fail in the same way, and the checkout's error must say how for each.
+
+    Each of the error's probes records one request attempt, and why it failed.
+    """
     faulty_servers.skip_if_unsupported(failure.behavior)
     with stub_triad(failure.behavior, failure.behavior, failure.behavior) as (servers, servername):
 
         def error_lists_every_failure(timeout_s):
+            """Run a failing checkout; return whether its error has the expected failure per server.
+
+            Also assert that no attempt (probe) got a valid response or failed in another way.
+            """
             client = make_client(servername)
-            # Stop the background check-ins, whose connections would be counted below.
+            # Stop the background check-ins, which would inflate the servers' connection counts.
             client._provider.open().renewal_thread.stop()
             with pytest.raises(NoServerReachable) as caught:
                 client.checkout("X", timeout=timeout_s)
+
             probes_per_server = check_and_group_probes(caught.value, servername).values()
             for probes in probes_per_server:
                 # The deadline may end the last attempt early.

@@ -136,9 +136,12 @@ def test_hung_ini_fails_first_checkout_but_later_ones_use_cached_settings(
 
     # Once the file has been read, each outage only logs one warning.
     for _ in range(2):
+        # Check out and in while the share works, and let all file reads finish.
         call_sync_or_async(call_sync_or_async(check_out, "F", ini=network_share.ini).checkin)
         shared_lease.release_unused_seats()
         network_share.release()
+
+        # While the share hangs, a checkout still succeeds with the cached settings.
         network_share.hang()
         caplog.clear()
         call_sync_or_async(call_sync_or_async(check_out, "G", ini=network_share.ini).checkin)

@@ -84,12 +84,14 @@ def test_api_pauses_resumes_kills_restarts_and_stops_nodes(
 
 
 def test_api_partitions_and_restores_links(triad: FakeTriad, control: Control) -> None:
+    """The control API can cut and restore one link, or isolate a node to force a failover."""
     call_api(control, "PUT", "/links/primary/secondary", {"one_way": True})
     assert [node.faults[0].name for node in (triad.primary, triad.secondary)] == ["partition"] * 2
     assert (
         call_api(control, "DELETE", "/links/primary/secondary")[1]["nodes"]["primary"]["faults"]
         == []
     )
+
     # Isolating the master cuts both of its links. The journal and log show the failover.
     assert len(call_api(control, "PUT", "/nodes/primary/isolated")[1]["faults"]) == 2
 

@@ -214,7 +214,10 @@ def test_reset_removes_earlier_timeline_entries(control: Control, page: Dashboar
 def test_reset_time_is_streamed_even_without_later_events(
     triad: FakeTriad, page: DashboardClient
 ) -> None:
-    """The new election may be streamed before ``reset`` returns, so that no event follows it."""
+    """The dashboard must receive the time of the last reset (``since_ms``) to clear its timeline.
+
+    That update cannot depend on a later event, because there may be none.
+    """
     page.wait_for(lambda: page.state)
     # Move the reset time twice, since the first update may coincide with startup events.
     for _ in range(2):

@@ -221,7 +221,8 @@ def test_node_results_are_sent_as_http_responses_on_one_connection(tmp_path: Pat
             return [Answer(token=event.token, status=503, body={"retry_after_s": 1.2})]
         return None
 
-    async def main() -> None:
+    async def check_http_responses() -> None:
+        """Check that the node's status code, body and retry delay reach the HTTP client."""
         async with serve_node(tmp_path, script) as (_, _, address), connect(address) as client:
             status, _, body = await client.request("GET", "/v1/status")
             assert status == 200
@@ -232,13 +233,17 @@ def test_node_results_are_sent_as_http_responses_on_one_connection(tmp_path: Pat
             assert headers["retry-after"] == "2"  # 1.2 s, rounded up.
             assert body == {"retry_after_s": 1.2}
 
-    asyncio.run(main())
+    asyncio.run(check_http_responses())
 
 
 def test_record_is_written_to_disk_before_response_is_sent(tmp_path: Path) -> None:
     """Each request appends a record for X, and returns the log as it was before the append."""
 
-    def script(event: Event) -> Iterable[Effect] | None:
+    def append_record_and_return_log(event: Event) -> Iterable[Effect] | None:
+        """Script the node to append a record per usage request, and respond with the earlier log.
+
+        The timer tick opens the log. Returning None selects the default handling.
+        """
         if isinstance(event, Tick):
             return [OpenLog()]
         if is_usage_request(event):
@@ -253,7 +258,10 @@ def test_record_is_written_to_disk_before_response_is_sent(tmp_path: Path) -> No
         return None
 
     async def main() -> None:
-        async with serve_node(tmp_path, script) as (_, _, address), connect(address) as client:
+        async with (
+            serve_node(tmp_path, append_record_and_return_log) as (_, _, address),
+            connect(address) as client,
+        ):
             before = (await client.request("GET", "/v1/usage")).body["log"]
             after = (await client.request("GET", "/v1/usage")).body["log"]
             assert str(after).startswith(str(before))
@@ -266,20 +274,24 @@ def test_record_is_written_to_disk_before_response_is_sent(tmp_path: Path) -> No
 def test_only_master_logs_timestamp_after_each_idle_hour(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, state: str, timestamp_count: int
 ) -> None:
-    """Log lines carry only a time, so readers need TIMESTAMP lines to date a quiet period."""
+    """Log lines carry only a time, so readers need TIMESTAMP lines to date a quiet period.
+
+    Every log starts with one. Over two idle hours, a master adds two more and a standby none.
+    """
     monkeypatch.setattr("fakeserver.runtime.driver.MAX_SLEEP_S", 0.0)
     hours = 0
 
-    def script(event: Event) -> Iterable[Effect] | None:
+    def report_node_state(event: Event) -> Iterable[Effect] | None:
         if isinstance(event, ClientCall) and isinstance(event.request, Status):
             return [Answer(token=event.token, status=200, body={**NODE_INFO, "state": state})]
         return None
 
-    async def main() -> None:
+    async def log_once_then_idle_two_hours() -> None:
+        """Write one log line, then advance the log's clock by an hour twice while the node runs."""
         nonlocal hours
         log_writer = NodeLogWriter(tmp_path, wall_s=lambda: 1_767_268_800.0 + 3600 * hours)
         log_writer.debug("OUT")
-        async with serve_node(tmp_path, script, log_writer=log_writer) as (_, driver, _):
+        async with serve_node(tmp_path, report_node_state, log_writer=log_writer) as (_, driver, _):
             # From now on the timer fires at each turn of the loop.
             driver.restart_timer()
             for hours in (1, 2):  # noqa: B007 - the log writer's clock reads it
@@ -287,7 +299,7 @@ def test_only_master_logs_timestamp_after_each_idle_hour(
                     await asyncio.sleep(0)
                 driver.handle(Tick())
 
-    asyncio.run(main())
+    asyncio.run(log_once_then_idle_two_hours())
     line_types = [line.split()[2] for line in read_log_lines(tmp_path)]
 
     assert line_types == ["TIMESTAMP", "OUT", *["TIMESTAMP"] * (timestamp_count - 1)]
@@ -328,13 +340,14 @@ def test_failed_disk_write_halts_node_and_responds_503(tmp_path: Path) -> None:
             return [OpenLog(), Answer(token=event.token, status=200, body={})]
         return None
 
-    async def main() -> None:
+    async def check_halt_after_disk_error() -> None:
+        """Make the next disk write fail, and check that the node responds with 503 and halts."""
         async with (
             serve_node(state_dir, script) as (_, driver, address),
             connect(address) as client,
         ):
             await client.request("GET", "/v1/status")
-            # Remove the state directory, so that the OpenLog before the 200 response fails.
+            # Remove the state directory, so that the next request cannot open the node's log.
             for file in state_dir.iterdir():
                 file.unlink()
             state_dir.rmdir()
@@ -344,7 +357,7 @@ def test_failed_disk_write_halts_node_and_responds_503(tmp_path: Path) -> None:
             assert exit_status.exit_code == 1
             assert exit_status.reason.partition(":")[0] == "Cannot write the node's state"
 
-    asyncio.run(main())
+    asyncio.run(check_halt_after_disk_error())
 
 
 def raise_internal_error() -> Effect:
@@ -355,11 +368,14 @@ def test_internal_error_halts_node_and_is_logged(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
 
-    def script(event: Event) -> Iterable[Effect] | None:
+    def crash_on_usage_request(event: Event) -> Iterable[Effect] | None:
         return [raise_internal_error()] if is_usage_request(event) else None
 
     async def main() -> None:
-        async with serve_node(tmp_path, script) as (_, driver, address), connect(address) as client:
+        async with (
+            serve_node(tmp_path, crash_on_usage_request) as (_, driver, address),
+            connect(address) as client,
+        ):
             assert (await client.request("GET", "/v1/usage")).status == 503
 
             exit_status = await driver.wait_halted()
@@ -367,6 +383,7 @@ def test_internal_error_halts_node_and_is_logged(
             assert "a bug" in exit_status.reason
 
     asyncio.run(main())
+    # The log includes the message of the exception from raise_internal_error().
     assert "a defect" in caplog.text
 
 
@@ -449,7 +466,8 @@ def test_reset_connection_is_freed_without_waiting_for_idle_timeout(tmp_path: Pa
         gc.collect()
         return [obj for obj in gc.get_objects() if isinstance(obj, HttpConnection)]
 
-    async def main() -> None:
+    async def check_reset_frees_connection() -> None:
+        """Reset an open connection, and wait until the server has freed its object."""
         async with serve_node(tmp_path) as (_, _, address), connect(address) as client:
             client.send("GET", "/v1/status")
             assert (await client.read_response()).status == 200
@@ -464,7 +482,7 @@ def test_reset_connection_is_freed_without_waiting_for_idle_timeout(tmp_path: Pa
                 while live_connections():  # noqa: ASYNC110 - no event to await
                     await asyncio.sleep(0)
 
-    asyncio.run(main())
+    asyncio.run(check_reset_frees_connection())
 
 
 def test_node_is_notified_when_long_poll_client_disconnects(tmp_path: Path) -> None:
@@ -484,7 +502,8 @@ def test_node_is_notified_when_long_poll_client_disconnects(tmp_path: Path) -> N
 
 def test_stopping_node_responds_503_to_pending_long_poll(tmp_path: Path) -> None:
 
-    async def main() -> None:
+    async def stop_node_during_long_poll() -> None:
+        """Stop the node while a request is pending, which must get a no-quorum error."""
         async with (
             serve_node(tmp_path, leave_usage_pending) as (node, driver, address),
             connect(address) as client,
@@ -498,7 +517,7 @@ def test_stopping_node_responds_503_to_pending_long_poll(tmp_path: Path) -> None
             assert body["type"] == "urn:palclient:problem:no-quorum"
             assert body.items() >= NODE_INFO.items()
 
-    asyncio.run(main())
+    asyncio.run(stop_node_during_long_poll())
 
 
 def leave_usage_pending(event: Event) -> Iterable[Effect] | None:
@@ -526,7 +545,8 @@ def test_pipelined_requests_get_ordered_responses_with_backpressure(
             ]
         return None
 
-    async def main() -> None:
+    async def pipeline_behind_pending_request() -> None:
+        """Flood a connection whose first request is pending, and check the response order."""
         async with (
             serve_node(tmp_path, script) as (node, _, address),
             connect(address) as client,
@@ -541,13 +561,14 @@ def test_pipelined_requests_get_ordered_responses_with_backpressure(
             # The server has stopped reading, instead of buffering 20 MB of requests.
             assert client.writer.transport.get_write_buffer_size() > 0
 
+            # This renewal makes the scripted node send the withheld usage response.
             other_client.send("POST", "/v1/renewals", body=b'{"ids":[]}')
             assert (await client.read_response()).body == {"usage": True}
             assert (await client.read_response()).body == NODE_INFO
             assert (await client.read_response()).body == NODE_INFO
             client.writer.transport.abort()
 
-    asyncio.run(main())
+    asyncio.run(pipeline_behind_pending_request())
 
 
 def test_all_effects_of_event_run_before_next_pipelined_request(tmp_path: Path) -> None:
@@ -557,7 +578,12 @@ def test_all_effects_of_event_run_before_next_pipelined_request(tmp_path: Path) 
     """
     pending_tokens: list[int] = []
 
-    def script(event: Event) -> Iterable[Effect] | None:
+    def withhold_usage_until_renewal(event: Event) -> Iterable[Effect] | None:
+        """Script the node to delay usage responses until a renewal, then write a journal line.
+
+        Any other request gets the journal's current text, which shows whether that line was
+        written.
+        """
         if is_usage_request(event):
             pending_tokens.append(event.token)
             return []
@@ -576,9 +602,10 @@ def test_all_effects_of_event_run_before_next_pipelined_request(tmp_path: Path) 
             ]
         return None
 
-    async def main() -> None:
+    async def check_journal_written_before_next_request() -> None:
+        """Pipeline two requests; the second must see the journal line written after the first."""
         async with (
-            serve_node(tmp_path, script) as (node, _, address),
+            serve_node(tmp_path, withhold_usage_until_renewal) as (node, _, address),
             connect(address) as client,
             connect(address) as other_client,
         ):
@@ -586,12 +613,15 @@ def test_all_effects_of_event_run_before_next_pipelined_request(tmp_path: Path) 
             await node.wait_for_event(ClientCall)
             client.send("GET", "/v1/status")
             await let_server_run()
+
+            # This renewal makes the scripted node respond to the first request, then log
+            # "released".
             other_client.send("POST", "/v1/renewals", body=b'{"ids":[]}')
 
             assert (await client.read_response()).body == {}
             assert "released" in str((await client.read_response()).body)
 
-    asyncio.run(main())
+    asyncio.run(check_journal_written_before_next_request())
 
 
 def test_server_stops_processing_requests_when_client_does_not_read(tmp_path: Path) -> None:
@@ -616,7 +646,8 @@ def test_server_stops_processing_requests_when_client_does_not_read(tmp_path: Pa
 def test_request_boundaries_are_kept_when_data_arrives_in_pieces(tmp_path: Path) -> None:
     """The fast-path parser and h11 must agree on where the next request starts."""
 
-    async def main() -> None:
+    async def check_split_requests() -> None:
+        """Send requests in two pieces, and check that the second is not parsed as a new request."""
         async with serve_node(tmp_path) as (node, _, address), connect(address) as client:
             # A body that looks like a request is only invalid JSON.
             usage_request = b"GET /v1/usage HTTP/1.1\r\nhost: [::1]\r\n\r\n"
@@ -643,7 +674,7 @@ def test_request_boundaries_are_kept_when_data_arrives_in_pieces(tmp_path: Path)
             client.writer.write(usage_request)
             assert (await client.read_response()).status == 200
 
-    asyncio.run(main())
+    asyncio.run(check_split_requests())
 
 
 def test_client_and_peer_requests_have_separate_size_limits() -> None:
@@ -677,7 +708,8 @@ def test_oversized_body_gets_413_and_connection_stays_usable(tmp_path: Path) -> 
     body = b"x" * (64 * 1024 + 1)
     chunked_body = b"%x\r\n%b\r\n0\r\n\r\n" % (len(body), body)
 
-    async def main() -> None:
+    async def check_oversized_requests() -> None:
+        """Check that plain and chunked oversized bodies get 413, and the connection still works."""
         async with serve_node(tmp_path) as (_, _, address), connect(address) as client:
             client.send("PUT", f"/v1/checkouts/{CHECKOUT_ID}", body=body)
             client.send(
@@ -693,13 +725,14 @@ def test_oversized_body_gets_413_and_connection_stays_usable(tmp_path: Path) -> 
                 assert problem.items() >= NODE_INFO.items()
             assert (await client.request("GET", "/v1/status")).status == 200
 
-    asyncio.run(main())
+    asyncio.run(check_oversized_requests())
 
 
 def test_head_response_has_same_headers_as_get_and_no_body(tmp_path: Path) -> None:
     """A body after the HEAD response would corrupt the pipelined GET response."""
 
-    async def main() -> None:
+    async def compare_head_with_get() -> None:
+        """Pipeline HEAD and GET, and check that both responses have the same header names."""
         async with serve_node(tmp_path) as (_, _, address), connect(address) as client:
             client.send("HEAD", "/v1/status")
             client.send("GET", "/v1/status")
@@ -713,7 +746,7 @@ def test_head_response_has_same_headers_as_get_and_no_body(tmp_path: Path) -> No
             assert headers["content-type"] == "application/json"
             assert body.items() >= NODE_INFO.items()
 
-    asyncio.run(main())
+    asyncio.run(compare_head_with_get())
 
 
 def test_invalid_method_path_or_body_gets_bad_request_problem(tmp_path: Path) -> None:
@@ -808,7 +841,8 @@ def test_replication_starts_before_disk_flush_and_response_waits(
             return [records, response, heartbeat, PeerSend(to=Role.SECONDARY, message=append)]
         return None
 
-    async def main() -> None:
+    async def check_messages_sent_before_flush() -> None:
+        """Record what has been sent when the disk is flushed: only the replication request."""
         async with serve_node(tmp_path, script) as (_, driver, address), connect(address) as client:
             states_at_flush = list[tuple[set[str], int]]()
 
@@ -824,7 +858,7 @@ def test_replication_starts_before_disk_flush_and_response_waits(
             # At the flush, only the append had been sent, and the client was still waiting.
             assert ({"append"}, 1) in states_at_flush
 
-    asyncio.run(main())
+    asyncio.run(check_messages_sent_before_flush())
 
 
 def test_stale_heartbeat_connection_reconnects_others_to_same_peer(
@@ -838,7 +872,8 @@ def test_stale_heartbeat_connection_reconnects_others_to_same_peer(
 
     monkeypatch.setattr(PeerClient, "reconnect", record_reconnect)
 
-    async def main() -> None:
+    async def check_only_same_peer_reconnects() -> None:
+        """Reconnect one peer's heartbeat; only that peer's replication connection may follow."""
         async with serve_node(tmp_path) as (_, driver, _):
             heartbeat_client = driver._peers._create_client(Role.SECONDARY, "heartbeat")
             append_client = driver._peers._create_client(Role.SECONDARY, "append")
@@ -850,7 +885,7 @@ def test_stale_heartbeat_connection_reconnects_others_to_same_peer(
             heartbeat_client._on_reconnected()
             assert reconnected == [append_client]
 
-    asyncio.run(main())
+    asyncio.run(check_only_same_peer_reconnects())
 
 
 @pytest.mark.parametrize(
@@ -860,19 +895,21 @@ def test_stale_heartbeat_connection_reconnects_others_to_same_peer(
 def test_redundant_ack_is_delayed_only_if_from_tertiary(
     tmp_path: Path, senders: tuple[Role, Role], immediate_count: int
 ) -> None:
-    """The first ack commits a write, so no client waits for the second.
+    """Both standbys acknowledge a replicated write, in the order of ``senders``.
 
-    Delaying the tertiary's ack lets the master batch writes to it. The ack must still arrive.
+    The first ack commits it, so no client waits for the second. If that is the tertiary's, it is
+    delayed so that the master can batch writes to it. Otherwise both are delivered immediately.
     """
 
-    async def main() -> None:
+    async def check_ack_delivery() -> None:
+        """Send one ack per standby; check how many arrive immediately, and their final order."""
         delivered_acks: asyncio.Queue[Role] = asyncio.Queue()
 
-        def script(event: Event) -> None:
+        def record_ack(event: Event) -> None:
             if isinstance(event, PeerReply):
                 delivered_acks.put_nowait(event.message.sender)
 
-        async with serve_node(tmp_path, script) as (_, driver, _):
+        async with serve_node(tmp_path, record_ack) as (_, driver, _):
             for sender in senders:
                 envelope = {"reply": True, "sender": sender.value, "cluster": "c", "term": 1}
                 ack = envelope | {"sent_at": 0.0, "accepted": True, "op": 5}
@@ -880,4 +917,4 @@ def test_redundant_ack_is_delayed_only_if_from_tertiary(
             assert delivered_acks.qsize() == immediate_count
             assert (await delivered_acks.get(), await delivered_acks.get()) == senders
 
-    asyncio.run(main())
+    asyncio.run(check_ack_delivery())

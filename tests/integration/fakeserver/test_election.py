@@ -82,7 +82,8 @@ class SplitBrainDetector:
     def _poll_is_master(self, role: Role) -> bool:
         """Return whether the node claims to be master, and fail if another was at the same time.
 
-        A node was certainly master from its first such response in a term to the latest request.
+        Each claim extends the interval in which the node was certainly master: from receiving its
+        first claim in this election term to sending the latest request. Intervals must not overlap.
         """
         requested_s = time.monotonic()
         try:
@@ -93,6 +94,7 @@ class SplitBrainDetector:
             return False
         if status["state"] != "master":  # a node without a quorum must not report master either
             return False
+
         previous = self._intervals.setdefault(
             (role, status["term"]),
             ServingInterval(

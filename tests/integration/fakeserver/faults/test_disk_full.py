@@ -16,6 +16,8 @@ pytestmark = pytest.mark.real
 def test_full_disk_causes_failover_and_node_recovers_without_restart(triad: FakeTriad) -> None:
     checkout_id = str(uuid.uuid4())
     pid = triad.primary.pid
+
+    # The primary's disk fills up after one checkout, so it stops serving.
     term = request_checkout(triad.primary, checkout_id)[1]["term"]
     triad.primary.disk_full()
     node_status = request_node(triad.primary, "GET", "/v1/status")[1]
@@ -26,7 +28,7 @@ def test_full_disk_causes_failover_and_node_recovers_without_restart(triad: Fake
 
     status, problem = request_checkout(triad.primary)
     assert status == 503
-    assert problem["code"] == -97
+    assert problem["code"] == -97  # The FLEXnet error number for a lost quorum.
     assert "node's disk is full" in problem["detail"]
     # 200 instead of 201: the new master already has this checkout.
     assert request_checkout(triad.secondary, checkout_id, after_term=term)[0] == 200

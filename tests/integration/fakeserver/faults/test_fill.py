@@ -53,6 +53,10 @@ def test_fill_renews_earlier_leases_between_checkouts() -> None:
     ages: dict[str, int] = {}
 
     async def stub_master(request: Request) -> Answer:
+        """Grant every checkout, but fail if an earlier lease was not renewed since the last one.
+
+        ``ages`` maps each lease ID to the number of checkouts since its last renewal.
+        """
         results: dict[str, object] = {}
         if isinstance(request, Checkout):
             ages.update({lease_id: age + 1 for lease_id, age in ages.items()} | {request.id: 0})
@@ -62,6 +66,8 @@ def test_fill_renews_earlier_leases_between_checkouts() -> None:
             results = {
                 lease_id: {"ttl_s": 1} if lease_id in ages else {} for lease_id in request.ids
             }
+
+        # One response body serves usage, checkout and renewal requests alike.
         pools = [{"feature": "X", "total": 5_000, "in_use": 0}]
         return Answer(token=0, status=200, body={"features": pools, "results": results})
 

@@ -25,17 +25,20 @@ pytestmark = pytest.mark.real
 def test_clients_only_fault_does_not_affect_open_peer_connection(
     triad: FakeTriad, fault_name: str
 ) -> None:
+    """A fault injected with ``clients_only`` disrupts clients, but not traffic between servers."""
     # The path marks this as peer traffic. Without the triad's secret, it normally gets 403.
     peer_request = b"POST /v1/peer/heartbeat HTTP/1.1\r\nhost: [::1]\r\ncontent-length: 2\r\n\r\n{}"
     with connect(triad.tertiary) as peer, connect(triad.tertiary) as client:
 
         def exchange(connection: socket.socket, data: bytes) -> bytes:
+            """Send a request, and return the part of the response that arrives in two reads."""
             connection.sendall(data)
             return connection.recv(1) + connection.recv(65536)
 
         peer_response = exchange(peer, peer_request)
         client_response = exchange(client, STATUS_REQUEST)
 
+        # Inject the fault while both connections are open.
         triad.tertiary.play(fault_name, clients_only=True)
 
         assert exchange(peer, peer_request)[:12] == peer_response[:12] == b"HTTP/1.1 403"
@@ -44,6 +47,7 @@ def test_clients_only_fault_does_not_affect_open_peer_connection(
 
 
 def test_fault_on_frozen_or_killed_node_applies_once_it_runs_again(triad: FakeTriad) -> None:
+    """Faults can be injected into, and cleared from, a node that is not currently running."""
     triad.secondary.pause()
     triad.secondary.wrong_version(clients_only=True)
     triad.tertiary.kill()
@@ -53,7 +57,7 @@ def test_fault_on_frozen_or_killed_node_applies_once_it_runs_again(triad: FakeTr
 
     assert request_node(triad.secondary, "GET", "/v1/status")[0] == 400  # Unsupported version.
 
-    # Unlike overloaded (-106), lose_reply does not survive a restart.
+    # The overloaded fault (error code -106) survives the restart, but lose_reply does not.
     triad.tertiary.restart()
     assert [fault.name for fault in triad.tertiary.faults] == ["overloaded"]
     assert request_node(triad.tertiary, "GET", "/v1/usage")[1]["code"] == -106
