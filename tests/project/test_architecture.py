@@ -289,13 +289,16 @@ def find_side_effects(module: SourceModule, allowed_packages: tuple[str, ...]) -
             any(is_in_package(target, package) for package in allowed_packages)
             for target in targets
         )
-        is_allowed = (
+        # Some modules may import one additional library, but only inside a function.
+        is_exempt = (
             statement.in_function and LAZY_PURE_IMPORTS.get(module.name) == statement.top_level
         )
         # tenacity's wait strategies only compute delays.
-        is_allowed |= (module.name, statement.top_level) == ("palclient.core.retry", "tenacity")
-        if statement.top_level not in PURE_LIBRARIES and not is_allowed_package and not is_allowed:
+        is_exempt |= (module.name, statement.top_level) == ("palclient.core.retry", "tenacity")
+        if statement.top_level not in PURE_LIBRARIES and not is_allowed_package and not is_exempt:
             yield module.format_violation(statement.node, f"imports {statement.module}")
+
+    # Calls such as datetime.now() and open() need no forbidden import, so check them separately.
     for call in iter_calls(module):
         if last_name(call.func) in CLOCK_READS and last_name(getattr(call.func, "value", None)) in {
             "datetime",

@@ -116,7 +116,10 @@ def test_client_recognizes_wording_of_server_unavailable_errors():
 
 
 def test_lmstat_report_does_not_mistake_os_error_for_lmstat_message():
-    """The OS error starts with "Cannot", as lmstat's messages do, but must still become -15."""
+    """The report copies messages from FLEXnet's lmstat tool, which start with "Cannot".
+
+    An OS error that starts with the same word must still be shown as error -15, "Cannot connect".
+    """
     node = models.NodeStatus(
         endpoint=models.Endpoint(host="lic1", port=27000),
         state="unreachable",

@@ -857,6 +857,7 @@ def test_forked_child_neither_uses_nor_closes_parent_connection(
 
         pid = os.fork()
         if pid == 0:
+            # The child exits with 0 if its pool starts empty and its own request succeeds.
             exit_code = 1
             try:
                 transport.after_fork()
@@ -871,6 +872,7 @@ def test_forked_child_neither_uses_nor_closes_parent_connection(
                 os._exit(exit_code)
 
         assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0
+        # The parent reuses its original connection.
         expect_response(transport, make_request(server.port))
         assert len(server.connections) == 2, (
             "expected one connection each for the parent and the child"

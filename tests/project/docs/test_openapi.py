@@ -58,6 +58,8 @@ def protocol_page() -> str:
 def request_schema_errors(request: HttpRequest) -> list[str]:
     """Return the ways in which a request's headers, query, path or body violate the spec."""
     pointer, operation = find_operation(request.method, request.target)
+
+    # Headers. Their names in the spec's components have no hyphens.
     header_names = {
         reference["$ref"].rpartition("/")[2]
         for reference in load_openapi_spec()["paths"][_path_template(request.target)].get(
@@ -74,16 +76,22 @@ def request_schema_errors(request: HttpRequest) -> list[str]:
         errors += schema_errors(
             f"/components/parameters/{name.replace('-', '')}/schema", typed_value
         )
+
+    # Query parameters, which are all integers.
     query_names = {
         reference["$ref"].rpartition("/")[2] for reference in operation.get("parameters", ())
     }
     for name, value in parse_qsl(request.target.partition("?")[2]):
         assert name.title() in query_names, f"Add the query parameter {name} to openapi.yaml."
         errors += schema_errors(f"/components/parameters/{name.title()}/schema", int(value))
+
+    # The checkout ID in the path.
     if request.target.startswith("/v1/checkouts/"):
         errors += schema_errors(
             "/components/schemas/CheckoutId", request.target.removeprefix("/v1/checkouts/")
         )
+
+    # The body. In a JSON pointer, "~1" stands for a slash.
     if "requestBody" not in operation:
         return [*errors, "unexpected body"] if request.body else errors
     return errors + schema_errors(
@@ -157,6 +165,7 @@ def test_spec_and_protocol_page_list_same_problem_types() -> None:
 
 
 def test_examples_on_protocol_page_conform_to_spec() -> None:
+    """Validate each sample request and response in protocol.md against openapi.yaml."""
     # Expand the IDs and common fields that the page abbreviates with "...".
     full_ids = {"0f4e8a5e-...": ID, "77aa1c02-...": OTHER_ID}
     text = re.sub(
@@ -166,8 +175,10 @@ def test_examples_on_protocol_page_conform_to_spec() -> None:
     )
     for short, full in full_ids.items():
         text = text.replace(short, full)
+
     checked = []
     for block in re.findall(r"^```\n(.*?)^```$", text, flags=re.MULTILINE | re.DOTALL):
+        # A response belongs to the last request in its block, or else to the status request.
         request_line = "GET /v1/status"
         for start_line, body, headers in parse_http_examples(block):
             request_line = (
@@ -177,6 +188,7 @@ def test_examples_on_protocol_page_conform_to_spec() -> None:
             )
             method, target = request_line.split(" ")
             if start_line == request_line:
+                # This is a request. Supply a valid body if the page omits that of a PUT.
                 request_body = body or (VALID_BODY if method == "PUT" else None)
                 errors = request_schema_errors(
                     HttpRequest(
@@ -199,6 +211,8 @@ def test_examples_on_protocol_page_conform_to_spec() -> None:
                 errors = response_schema_errors(method, target, int(start_line), content_type, body)
             assert not errors, f"Fix the {start_line} example in protocol.md: {errors}"
             checked.append(start_line)
+
+    # Make sure that the parser found the main examples.
     assert {
         "200",
         "201",

@@ -227,12 +227,16 @@ def test_make_targets_in_code_blocks_exist() -> None:
 
 
 def test_cli_reference_matches_commands_and_options(capsys: pytest.CaptureFixture[str]) -> None:
+    """cli.md must cover every command and every option in ``--help``, and no others."""
     commands = {command.__name__.rpartition(".")[2] for command in cli.import_commands()}
+    # The split gives the introduction, then alternating command names and section texts.
     common, *parts = re.split(r"^## palclient ([a-z]+)$", CLI_DOCS, flags=re.MULTILINE)
     sections = dict(zip(parts[::2], parts[1::2], strict=True))
     assert (
         set(sections) == set(re.findall(r"^\| \[`([a-z]+)`\]", common, re.MULTILINE)) == commands
     ), "Give each command one section and one overview row in docs/reference/cli.md."
+
+    # The redirect command also has a page of its own.
     sections["redirect"] += REDIRECT_DOCS
     for command, section in sections.items():
         offered = options_in_help(capsys, command)
@@ -248,14 +252,20 @@ def test_cli_reference_matches_commands_and_options(capsys: pytest.CaptureFixtur
 def test_palclient_commands_in_code_blocks_use_existing_options(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
+    """Each option in a sample command line must appear in that command's ``--help``."""
     shell_text = "\n".join(block.text for block in all_blocks("text", *SHELLS)).replace("\\\n", " ")
+    # Find (subcommand, arguments) pairs. Too few would mean that the pattern is broken.
     lines = re.findall(r"^(?:\$ )?palclient ((?:license )?[a-z]+)\b(.*)$", shell_text, re.MULTILINE)
     assert len(lines) > 20
+
     for command in sorted({command for command, _ in lines}):
-        known = options_in_help(capsys, *command.split())
-        for _, rest in (line for line in lines if line[0] == command):
-            options = set(re.findall(r"(?<= )--[a-z-]+", rest.partition(" -- ")[0]))
-            assert options <= known, f"Fix the options in the docs: palclient {command}{rest}"
+        known_options = options_in_help(capsys, *command.split())
+        for _, arguments in (line for line in lines if line[0] == command):
+            # Options after " -- " belong to another program.
+            options = set(re.findall(r"(?<= )--[a-z-]+", arguments.partition(" -- ")[0]))
+            assert options <= known_options, (
+                f"Fix the options in the docs: palclient {command}{arguments}"
+            )
 
 
 def options_in_help(capsys: pytest.CaptureFixture[str], *command: str) -> set[str]:

@@ -51,10 +51,14 @@ def guide_runner(installation, tmp_path):
 
 @pytest.mark.real
 def test_publisher_guides_produce_documented_licenses(guide_runner):
-    """Run the commands of the guides on shipping, the web shop and managing licenses."""
+    """Run the commands of the guides on shipping, the web shop and managing licenses.
+
+    They are tested together, because the later guides build on the first one's files and server.
+    """
     totals = []
 
     def after_command(command):
+        """Record the seat totals after a reread, and check the guide's 168-hour borrow limit."""
         if "reread" in command:
             pools = ProtocolClient(guide_runner.port).request("GET", "/v1/usage").body["features"]
             totals.append({pool["feature"]: pool["total"] for pool in pools})
@@ -63,7 +67,9 @@ def test_publisher_guides_produce_documented_licenses(guide_runner):
 
     follow_publisher_guide(guide_runner)
     guide_runner.follow("web-shop.md")
+    # The shop's record of the sale contains the license key that was sold.
     assert guide_runner.output_of("shop.py sell") in guide_runner.output_of("shop.py show")
+
     guide_runner.follow("manage-licenses.md", after_command)
     # The guide rereads the license three times.
     assert totals == [{"SKETCH": 7, "RENDER": 1}] * 3

@@ -61,14 +61,18 @@ def run_script(
     script: str, drive: Path, python: str = sys.executable, **variables: str
 ) -> ScriptResult:
     """Run a PowerShell script from the guide, with the directory ``drive`` in place of C:."""
+    # Install the redirect tool where the script expects it.
     tool = drive / "Program Files" / "palclient" / "palclient-redirect.pyz"
     tool.parent.mkdir(parents=True, exist_ok=True)
     tool.write_text(REDIRECT_TOOL)
     (drive / "Users").mkdir(exist_ok=True)
+
+    # A file named "value" simulates a registry value. The script then needs an HKLM: drive too.
     if (drive / "value").exists():
         script = f"$null = New-PSDrive HKLM FileSystem C:\n{script}"
     script = script.replace("C:", str(drive)).replace(r".\python\python.exe", f"'{python}'")
     (drive / "script.ps1").write_text(script.replace("\\", os.sep), encoding="utf-8")
+
     offline_settings = {"POWERSHELL_TELEMETRY_OPTOUT": "1", "POWERSHELL_UPDATECHECK": "Off"}
     result = subprocess.run(
         ["pwsh", "-NoProfile", "-NonInteractive", "-File", drive / "script.ps1"],

@@ -68,15 +68,19 @@ def test_support_can_release_at_most_three_computers_per_key(shop):
 
 def test_expired_key_activates_again_after_renewal(shop, local_license, monkeypatch):
     key = shop.sell("17", "Example Ltd")
+    # A purchased key lasts one year, so it has expired by then.
     later = example._today() + timedelta(days=400)
     install_license(shop.activate(key, computer_id()), **local_license.arguments)
     monkeypatch.setattr(example, "_today", lambda: later)
     local_license.move_clock(days=400)
     with pytest.raises(example.RequestRejected, match="renew it"):
         shop.activate(key, computer_id())
+
     shop.renew(key, later + example.TERM)
+    # An older payment that arrives late must not shorten the renewed term.
     with pytest.raises(example.RequestRejected, match="is valid until"):
         shop.renew(key, later)
+
     install_license(shop.activate(key, computer_id()), **local_license.arguments)
     with checkout("SKETCH", **local_license.arguments) as lease:
         assert lease.license_expires == later + example.TERM
@@ -113,7 +117,7 @@ def test_sale_with_invalid_customer_name_or_zero_computers_is_rejected(shop):
         shop.sell("17", "Example Ltd", computers=0)
 
 
-def test_concurrent_requests_cannot_exceed_activation_limit(shop, activation_url, monkeypatch):
+def test_concurrent_sales_activations_and_releases_are_atomic(shop, activation_url, monkeypatch):
     """Each request pauses after reading the sale, so missing locking would show as a race."""
     read_sale = example._read_sale
     barrier = threading.Barrier(8)
@@ -134,7 +138,9 @@ def test_concurrent_requests_cannot_exceed_activation_limit(shop, activation_url
                 activation_url, json={"key": key, "computer_id": f"{number:012X}"}
             ).status_code
 
+        # Eight computers compete for the two activations.
         assert sorted(pool.map(post_activation, range(1, 9))) == [200] * 2 + [403] * 6
+
         # Concurrent releases of the same computer count once.
         first, _ = json.loads(shop.show(key))["in_use_on"]
         releases = [pool.submit(shop.release, key, first) for _ in range(4)]
@@ -204,15 +210,21 @@ def test_one_year_purchase_has_no_grace_period(shop, advance_days):
 
 
 def test_license_duration_depends_on_sale_not_on_request(shop, activation_url):
+    """Online activation gives 30 days for a subscription, and a year for a purchase.
+
+    A client cannot change that by sending a different ``renews`` flag.
+    """
     subscription_key = subscribe(shop, days=100)
     purchased_key = shop.sell("18", "Example Ltd")
     # Repeating the subscription's order number returns its key, and changes nothing.
     assert shop.sell("17", "Example Ltd") == subscription_key
     assert subscribe(shop) == subscription_key
+
     for key, days in ((subscription_key, 30), (purchased_key, 365)):
         for renews in (True, False):
             body = {"key": key, "computer_id": COMPUTER_A, "renews": renews}
             assert days_left(httpx.post(activation_url, json=body).json()["license"]) == days
+
     # Offline activation covers the 100 paid days and 14 days of grace.
     assert days_left(shop.activate(subscription_key, COMPUTER_A)) == 114
 
@@ -239,10 +251,12 @@ def test_released_computer_can_be_reactivated_only_by_support(shop, sell):
     key = sell(shop)
     shop.activate_online(key, COMPUTER_A)
     shop.release(key, COMPUTER_A)
+    # The user's own deactivation must not lift the ban on the released computer.
     shop.deactivate(key, COMPUTER_A)
     with pytest.raises(example.RequestRejected, match="moved to another"):
         shop.activate_online(key, COMPUTER_A)
     assert json.loads(shop.show(key))["in_use_on"] == []
+
     shop.activate(key, COMPUTER_A)
     assert COMPUTER_A in shop.activate_online(key, COMPUTER_A)
 
@@ -253,12 +267,17 @@ def test_deactivations_are_limited_to_three_per_year_ignoring_repeats(
     key = subscribe(shop, days=1000)
     for computer in (COMPUTER_A, COMPUTER_B, COMPUTER_C):
         shop.activate_online(key, computer)
+        # Deactivate over HTTP, then repeat it directly, like a retry after a lost response.
         activation.deactivate(key, computer, activation_url)
         shop.deactivate(key, computer)
+
+    # The fourth deactivation is refused, so only support can release the computer.
     shop.activate_online(key, COMPUTER_A)
     with pytest.raises(ActivationRefused, match="transfer limit"):
         activation.deactivate(key, COMPUTER_A, activation_url)
     shop.release(key, COMPUTER_A)
+
+    # A year later, the user can deactivate again.
     advance_days(366)
     shop.activate_online(key, COMPUTER_B)
     shop.deactivate(key, COMPUTER_B)
@@ -296,14 +315,18 @@ def test_subscription_covers_all_versions(shop, local_license, activate):
 
 
 def test_find_matches_exact_order_number_or_part_of_customer_name(shop):
+    # The arguments are the order number and the customer's name.
     keys = [shop.sell("17", "Müller & Söhne"), shop.sell("170", "Anna MÜLLER")]
     for query, expected_keys in (
         ("17", keys[:1]),
         ("müller", keys),
+        # SQL wildcards and injected SQL are matched literally.
         ("%", []),
         ("' OR 1=1 --", []),
     ):
         assert json.loads(shop.find(query)) == [json.loads(shop.show(key)) for key in expected_keys]
+
+    # The JSON output does not escape non-ASCII names.
     assert "Müller & Söhne" in shop.find("17")
     # An order number cannot be used as a license key.
     with pytest.raises(example.RequestRejected, match="not recognized"):
@@ -332,7 +355,10 @@ def test_show_reports_last_online_request_of_each_activated_computer(shop, advan
 
 @pytest.mark.parametrize("name", ["Łukasz 𠮷", "Müller €"])
 def test_customer_name_survives_cp1252_stdout(local_license, tmp_path, monkeypatch, name):
-    def run(*args):
+    """Non-ASCII names must stay intact in JSON and licenses that are printed on Windows."""
+
+    def run_shop(*args):
+        """Run a command with stdout in the cp1252 encoding, and return the bytes it printed."""
         monkeypatch.setattr(sys, "argv", ["shop.py", *args])
         monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(io.BytesIO(), "cp1252"))
         example.main()
@@ -341,41 +367,56 @@ def test_customer_name_survives_cp1252_stdout(local_license, tmp_path, monkeypat
 
     monkeypatch.chdir(tmp_path)
     local_license.key.save("publisher.pem")
-    key = run("sell", "17", name, "1").decode()
-    assert json.loads(run("show", key).decode("cp1252"))["customer"] == name
-    assert json.loads(run("find", "17").decode("cp1252"))[0]["customer"] == name
-    install_license(run("activate", key, computer_id()), **local_license.arguments)
+    # Order 17 is for one computer.
+    key = run_shop("sell", "17", name, "1").decode()
+    assert json.loads(run_shop("show", key).decode("cp1252"))["customer"] == name
+    assert json.loads(run_shop("find", "17").decode("cp1252"))[0]["customer"] == name
+
+    install_license(run_shop("activate", key, computer_id()), **local_license.arguments)
     with checkout("SKETCH", **local_license.arguments) as lease:
         assert lease.vendor_string == name
 
 
 def test_command_line_supports_every_shop_operation(local_license, tmp_path, monkeypatch, capsys):
-    def run(*args):
+    """Smoke test: run each subcommand of shop.py, from selling a key to blocking it."""
+
+    def run_shop(*args):
+        """Run a subcommand, and return its output."""
         monkeypatch.setattr(sys, "argv", ["shop.py", *args])
         example.main()
         return capsys.readouterr().out.strip()
 
     monkeypatch.chdir(tmp_path)
     local_license.key.save("publisher.pem")
-    key = run("subscribe", "17", "Example Ltd", "2", "2140-01-31")
-    purchased_key = run("sell", "18", "Other Ltd", "1")
+
+    # The arguments are the order number, customer, number of computers and last paid day.
+    key = run_shop("subscribe", "17", "Example Ltd", "2", "2140-01-31")
+    purchased_key = run_shop("sell", "18", "Other Ltd", "1")
+
     # Correcting a mistyped year shortens the term, which needs --shorten.
-    run("renew", key, "2410-02-28")
+    run_shop("renew", key, "2410-02-28")
     with pytest.raises(SystemExit, match="--shorten"):
-        run("renew", key, "2140-02-28")
-    run("renew", key, "2140-02-28", "--shorten")
-    assert run("renew", key, "2140-02-29") == run("upgrade", purchased_key, "2") == "Done."
+        run_shop("renew", key, "2140-02-28")
+    run_shop("renew", key, "2140-02-28", "--shorten")
+    assert (
+        run_shop("renew", key, "2140-02-29") == run_shop("upgrade", purchased_key, "2") == "Done."
+    )
+
     # The license includes the 14-day grace period.
-    assert "14-mar-2140" in run("activate", key, COMPUTER_A)
-    assert run("release", key, COMPUTER_A) == run("block", key) == "Done."
-    assert "is blocked" in run("renew", key, "2140-02-29")
-    assert "is blocked" in run("upgrade", key, "1.0")
-    assert json.loads(run("find", "example")) == [json.loads(run("show", key))]
+    assert "14-mar-2140" in run_shop("activate", key, COMPUTER_A)
+
+    # A blocked key can still be changed and looked up, but not activated.
+    assert run_shop("release", key, COMPUTER_A) == run_shop("block", key) == "Done."
+    assert "is blocked" in run_shop("renew", key, "2140-02-29")
+    assert "is blocked" in run_shop("upgrade", key, "1.0")
+    assert json.loads(run_shop("find", "example")) == [json.loads(run_shop("show", key))]
     with pytest.raises(SystemExit, match="no longer valid"):
-        run("activate", key, COMPUTER_A)
+        run_shop("activate", key, COMPUTER_A)
+
+    # The web server listens only on loopback.
     server_options = {}
     monkeypatch.setattr(uvicorn, "run", lambda _app, **options: server_options.update(options))
-    run("serve", "8000")
+    run_shop("serve", "8000")
     assert server_options == {"host": "127.0.0.1", "port": 8000}
 
 

@@ -143,13 +143,19 @@ def test_payment_on_last_paid_day_causes_no_prompt(user, shop):
 def test_expired_license_falls_back_to_trial_only_if_renewal_is_refused(user, shop, local_license):
     """The subscriber's 30-day license expires twice while the application is not in use."""
     local_license.write_trial("SKETCH", days=10, shipped=True)
+
+    # The first time, the shop renews it, so the trial is not used.
     with wait_for_lease(user.start_app(after_days=35)) as lease:
         assert lease.is_trial is False
         assert lease.license_expires == days_from_today(30)
+
+    # The second time, the shop refuses. The trial starts, and the user is told why.
     shop.block(user.key)
     assert (
         "10 days left" in user.start_with_reminder(after_days=35, message="no longer valid").heading
     )
+
+    # The next start continues the trial without a reminder.
     expiry = user.start_without_prompt()
     assert expiry == days_from_today(10)
 
@@ -180,17 +186,27 @@ def test_first_start_after_missed_payment_gets_rest_of_grace_period(user):
 
 
 def test_shop_outage_prompts_only_near_expiry_without_purchase_button(user):
-    """The license lasts 30 days. "email its ID" is part of the advice for offline computers."""
+    """A subscriber who cannot reach the shop is offered a retry, not asked to buy again.
+
+    The license lasts 30 days. "email its ID" is part of the advice for offline computers.
+    """
     user.is_online = False
+    # Day 23: a week is left, so there is no prompt yet.
     expiry = user.start_without_prompt(after_days=23)
     assert expiry == days_from_today(7)
+
+    # Day 24: a reminder appears.
     assert (
         find_purchase_button(user.start_with_reminder(after_days=1, message="email its ID")) is None
     )
+
+    # Day 31: the license has expired.
     dialog = user.start_app(after_days=7)
     page = wait_for_page(dialog, PageKind.NO_LICENSE, "email its ID")
     assert page.default == ButtonAction.RETRY
     assert find_purchase_button(page) is None
+
+    # Once the shop is reachable, a retry renews the license.
     user.is_online = True
     dialog.press(ButtonAction.RETRY)
     with user.hold_lease(dialog) as lease:
@@ -215,31 +231,42 @@ def test_blocked_key_is_reported_only_near_and_after_license_expiry(user, shop):
 def test_unpaid_subscription_is_reported_only_near_and_after_expiry(user):
     """The subscription is paid for 60 days, followed by a 14-day grace period."""
     message = f"This key expired on {days_from_today(74)}."
+
+    # Days 60 and 61: the grace period starts without a prompt.
     expiry = user.start_without_prompt(after_days=60)
     assert expiry == days_from_today(14)
     expiry = user.start_without_prompt(after_days=1)
     assert expiry == days_from_today(13)
+
+    # Day 68: a reminder names the expiry date, and suggests renewing.
     assert (
         user.start_with_reminder(after_days=7, message=str(days_from_today(13))).default
         is ButtonAction.RENEW
     )
+
+    # Day 75: the license has expired, and the dialog offers a purchase.
     assert find_purchase_button(
         wait_for_page(user.start_app(after_days=7), PageKind.NO_LICENSE, message)
     )
 
 
 def test_key_deactivated_in_dialog_can_be_activated_on_new_laptop(user):
+    """The key allows one computer, so the old laptop must release its activation first."""
     with (
         user.hold_lease(user.start_app()) as lease,
         DialogController.for_lease(lease, None, user.product) as window,
     ):
+        # Wait until the license window has a Deactivate button.
         wait_for_page(window, PageKind.LEASE, "Action.DEACTIVATE")
         window.press(ButtonAction.DEACTIVATE)
         wait_for_page(window, PageKind.DEACTIVATION)
         window.press(ButtonAction.CONFIRM_DEACTIVATION)
         wait_for_page(window, PageKind.LEASE, "deactivated")
         assert not lease.valid
+
+    # The old laptop now prompts for a key instead of reactivating itself.
     wait_for_page(user.start_app(after_days=1), PageKind.NO_LICENSE, "License key")
+
     user.laptop = "new"
     with user.hold_lease(user.enter_license_key()) as lease:
         assert lease.license_expires == days_from_today(30)
