@@ -114,21 +114,28 @@ class BorrowingScenario:
         Computers that share a seat return the same pair, so a union counts it once.
         """
         simulation = self.simulation
+        # Collect the valid leases whose seats come from the server.
         leases = []
         for process in self.processes:
             simulation.current_process = process
             if process.computer is computer and process.lease.valid and not process.lease.is_local:
                 leases.append(process.lease)
+
+        # A borrowed seat is stored in a file, and counts even while no process uses it.
         simulation.current_process = SimulatedProcess(computer)
         stored_seats = [store.content for store in iter_stored_seats()]
         usable_file_count = sum(
             not stored.explain_unusable(get_owner(stored), wall_clock.read_clock())
             for stored in stored_seats
         )
+
+        # Count a borrowed seat once, although it may have both a lease and a file.
         borrowed_lease_count = sum(lease.is_borrowed for lease in leases)
         count = len(leases) - borrowed_lease_count + max(borrowed_lease_count, usable_file_count)
         if self.dup_group:
+            # The license lets all processes on one display share a seat.
             count = max(len({lease._record.holder.display for lease in leases}), usable_file_count)
+
         # A user's computers may share a seat, but not one that is borrowed.
         owner = (
             self.users[computer] if not (borrowed_lease_count or usable_file_count) else computer
@@ -154,6 +161,8 @@ class BorrowingScenario:
         simulation = self.simulation
         rng = self.rng
         computer = process.computer
+
+        # Choose a network fault and its duration. The empty string means none.
         fault = rng.choices(
             ["", "drop-responses", "delay-requests"],
             [1, 0, 0] if self.faults_disabled else [5, 2, 2],
@@ -161,12 +170,15 @@ class BorrowingScenario:
         if fault:
             computer.network_fault = fault
             computer.network_fault_until = simulation.now + rng.choice([1.5, 4, 20])
+
+        # Possibly schedule Ctrl+C or a kill, as a (time, exception) pair.
         interruption = rng.choices([None, KeyboardInterrupt, ProcessKilled], [7, 1, 1])[0]
         interruption = None if self.faults_disabled else interruption
         simulation.next_interruption = interruption and (
             simulation.now + rng.choice([0.003, 0.007, 0.5]),
             interruption,
         )
+
         simulation.current_process = process
         outcome = "done"
         try:
@@ -176,6 +188,7 @@ class BorrowingScenario:
         except ProcessKilled:
             outcome = "killed"
             self.remove_process(process)
+
         simulation.next_interruption = None
         self.step_log.append(f"  {computer.name}: {name} {fault}: {outcome}")
         self.success_counts[name] += outcome == "done"

@@ -13,6 +13,10 @@ from tests.support.simulated.clients import TTL_S
 
 @pytest.mark.parametrize("fault", ["offline", "drop-responses", "delay-requests"])
 def test_lease_keeps_regular_seat_if_borrow_times_out(borrower, fault):
+    """A borrow that fails on the network is rolled back, and can be repeated later.
+
+    Meanwhile, the lease must stay valid and use exactly one seat.
+    """
     lease = borrower.checkout()
     error = borrower.fail_with_fault(fault, lease.borrow, for_s=HOUR_S)
 
@@ -22,6 +26,7 @@ def test_lease_keeps_regular_seat_if_borrow_times_out(borrower, fault):
         assert config_error_reason(lease.borrow, for_s=HOUR_S, timeout=1) == "loan-busy"
         reason = config_error_reason(borrower.start_client().return_borrowed, "F", timeout=1)
         assert reason == "loan-busy"
+    # Only such a request leaves a file behind.
     assert bool(borrower.stored_file_suffixes()) is (fault != "offline")
 
     # The network recovers after 20 s.
@@ -68,9 +73,14 @@ def test_lease_keeps_regular_seat_if_borrow_fails_on_full_disk(borrower):
 def test_client_borrow_converts_lease_only_if_seat_count_matches(
     make_borrower, borrow_options, is_converted
 ):
+    """`Client.borrow` reuses an open lease's seats if it requests the same number, here two.
+
+    Otherwise, it borrows additional seats, with the default version "0".
+    """
     borrower = make_borrower(seats=5)
     lease = borrower.checkout(count=2, version="1.0")
     seat = borrower.simulation.current_process.client.borrow("F", for_s=HOUR_S, **borrow_options)
+
     assert lease.is_borrowed == is_converted
     assert seat.version == ("1.0" if is_converted else "0")
     assert borrower.used_and_borrowed_counts() == (
@@ -103,6 +113,10 @@ def test_lease_is_invalid_while_undoing_borrow_frees_its_seat(borrower, caplog):
 def test_lease_lost_during_unconfirmed_borrow_obeys_reacquire_option(
     borrower, reacquire, expected_seats
 ):
+    """The response to a borrow is lost, and the lease expires in the outage that follows.
+
+    Afterward, it regains one regular seat with ``reacquire="auto"``, and none with ``"never"``.
+    """
     lease = borrower.checkout(reacquire=reacquire)
     borrower.fail_with_fault("drop-responses", lease.borrow, for_s=HOUR_S)
     borrower.set_network_fault("offline", seconds=TTL_S + 5)
@@ -136,7 +150,11 @@ def test_client_borrow_skips_lost_and_online_only_leases(make_borrower):
     assert borrower.borrowed_hours_left() == [1, 2]
 
 
-def test_client_borrow_converts_lease_without_pending_borrow_request(make_borrower):
+def test_client_borrow_skips_lease_with_unconfirmed_borrow(make_borrower):
+    """`Client.borrow` turns the seat of one of the client's open leases into a borrowed seat.
+
+    It must not choose a lease whose own borrow request timed out and is still being undone.
+    """
     borrower = make_borrower(seats=2)
     client = borrower.start_client()
     pending_lease, other_lease = (
@@ -154,16 +172,21 @@ def test_client_borrow_converts_lease_without_pending_borrow_request(make_borrow
 def test_lease_keeps_regular_seat_if_server_lends_additional_seat(
     make_borrower, monkeypatch, caplog, is_old_server
 ):
-    """The server does not convert the lease's seat. The client warns only if the server is old."""
+    """Borrowing normally converts the lease's own seat, but this server grants a second one.
+
+    The client warns about that only if the server is too old to support the conversion.
+    """
     borrower = make_borrower(seats=3)
     if is_old_server:
         imitate_old_server(borrower, monkeypatch)
     else:
         borrower.disable_seat_replacement()
     lease = borrower.checkout()
+
     with caplog.at_level(logging.WARNING):
         lease.borrow(for_s=HOUR_S)
         assert ("a second seat was borrowed" in caplog.text) is is_old_server
+
         caplog.clear()
         # Borrowing without a lease always takes another seat, so it needs no warning.
         borrower.start_client().borrow("F", for_s=HOUR_S)
@@ -174,9 +197,12 @@ def test_lease_keeps_regular_seat_if_server_lends_additional_seat(
 
 
 def test_lease_borrows_again_after_borrowed_seat_file_is_deleted(make_borrower):
+    """Without its file, a borrowed seat cannot be extended, so ``borrow`` requests a new one."""
     borrower = make_borrower(seats=2)
     lease = borrower.checkout()
     Path(lease.borrow(for_s=HOUR_S).path).unlink()
+
+    # If that request times out, the error explains how to return the unconfirmed seat.
     error = borrower.fail_with_fault("drop-responses", lease.borrow, for_s=2 * HOUR_S)
     assert "borrow --return F" in error.advice
 

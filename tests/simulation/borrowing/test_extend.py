@@ -105,6 +105,11 @@ def test_lease_borrow_extends_and_takes_over_unused_borrowed_seat(make_borrower,
 
 @pytest.mark.parametrize("offline", ["auto", "never"])
 def test_lease_adopts_extension_by_other_process_after_sleep(make_borrower, offline):
+    """Two processes share a seat borrowed for one hour, and the second extends it to three.
+
+    After two hours of sleep, the first must find the new expiry on disk, since it is offline.
+    """
+    # Checkouts with the same user and host share a seat.
     borrower = make_borrower(dup_group="UH")
     first_lease = borrower.checkout(offline=offline)
     first_lease.borrow(for_s=HOUR_S)

@@ -23,14 +23,18 @@ def test_listing_deletes_orphaned_metadata_file(borrower):
 
 
 def test_corrupt_seat_file_does_not_affect_other_borrowed_seat(borrower):
+    """An intact borrowed seat can still be listed, used and returned beside a corrupt file."""
     path = Path(borrower.start_client().borrow("F", for_s=HOUR_S).path)
     path.with_stem("0").write_text("{")
+    # The corrupt file is listed first.
     assert [bool(seat.problem) for seat in borrower.start_client().borrowed()] == [True, False]
+
     # The error for another feature does not mention the borrowed seat.
     with pytest.raises(CheckoutDenied) as exc_info:
         borrower.start_client().checkout("G")
     assert path.name not in str(exc_info.value)
 
+    # The pool has one seat, so this checkout uses the borrowed one.
     lease = borrower.checkout()
     lease.return_borrowed()
     assert lease.valid is True
@@ -49,10 +53,16 @@ def test_lease_returns_borrowed_seat_after_its_file_is_deleted(borrower):
 
 
 def test_refresh_ignores_tampered_expiry_in_borrowed_seat_file(make_borrower):
+    """Two processes share a seat borrowed for one hour, and the second extends it to two.
+
+    The user then adds five hours in the file. The first lease must keep its original expiry.
+    """
+    # Checkouts with the same user and host share a seat.
     borrower = make_borrower(dup_group="UH")
     first_lease = borrower.checkout_and_borrow()
     second_lease = borrower.checkout()
     second_lease.borrow(for_s=2 * HOUR_S)
+
     [store] = files.iter_stored_seats()
     store.write(replace(store.seat, until=store.seat.until + 5 * HOUR_S))
     first_lease.refresh()

@@ -76,10 +76,13 @@ class MigrationScenario(BorrowingScenario):
             assert max(self.admin.checkouts_by_pid(server).values(), default=0) <= 1, (
                 "a process holds two seats"
             )
+
         for process in self.processes:
             simulation.current_process = process
             assert process.lease.valid or process.may_be_idle, "a lease was interrupted"
+            # Once a busy process has its seat again, idleness no longer excuses an invalid lease.
             process.may_be_idle &= not (process.lease.valid and process in self.busy_contexts)
+
         simulation.current_process = self.shared_seat_process
         assert all(lease.valid for lease in self.shared_leases), "a shared seat was interrupted"
         simulation.current_process = calling_process
@@ -163,19 +166,25 @@ def test_random_borrowing_never_duplicates_shared_seat(seed, tmp_path, monkeypat
 
     Each step checks that the clients use no more seats than the server has granted.
     """
+    # The seed selects who shares a seat: the same user (U), host (H) and display (D).
     with open_scenario(
         seed, tmp_path, monkeypatch.setattr, ("U", "UH", "UHD")[seed % 3]
     ) as scenario:
         for round_index in range(6):
+            # Start two or three processes. Passing a single weight forces that step.
             scenario.faults_disabled = True
             for name in ["start", "start_on_same_computer", "start"][: 2 + round_index % 2]:
                 scenario.run_random_step({name: 1})
+
+            # Only the last two rounds inject faults into the borrow itself.
             scenario.faults_disabled = round_index < 4
             scenario.run_random_step({"borrow": 1})
+
             scenario.faults_disabled = False
             for _ in range(8):
                 scenario.run_random_step(SHARED_SEAT_STEP_WEIGHTS)
             scenario.check_no_seat_leaked()
+
     # The history must include a borrow. Processes on different displays (D) may not share.
     assert scenario.success_counts["borrow" if "D" in scenario.dup_group else "borrow while shared"]
 

@@ -9,12 +9,15 @@ from tests.support.simulated.clients import TTL_S
 
 
 def test_processes_in_same_dup_group_share_borrowed_seat(make_borrower):
+    """Matching checkouts share one borrowed seat, which only its last user can return."""
     # Checkouts with the same user, host and display share a seat.
     borrower = make_borrower(seats=3, dup_group="UHD")
     first_lease = borrower.checkout_and_borrow()
     second_lease = borrower.checkout()
     assert second_lease.is_borrowed is True
     assert borrower.used_and_borrowed_counts() == (1, 1)
+
+    # One process cannot return the seat while the other is using it.
     assert config_error_reason(second_lease.return_borrowed) == "loan-in-use"
     assert second_lease.valid is True
     assert second_lease.is_borrowed is True
@@ -86,6 +89,7 @@ def test_denial_says_if_server_is_too_old_to_share_borrowed_seat(
 
 
 def test_borrowed_seat_does_not_cover_newer_version(make_borrower):
+    """A seat borrowed for version 0.5 must not license version 1.0, offline or online."""
     borrower = make_borrower(seats=3, dup_group="UH")
     borrower.checkout(version="0.5").borrow(for_s=HOUR_S)
     borrower.set_network_fault("offline")

@@ -62,11 +62,17 @@ def test_seat_file_is_kept_until_unconfirmed_extension_expires(borrower):
 def test_next_checkout_reconciles_operation_of_killed_process(
     borrower, operation, fault, expected_hours
 ):
+    """A process dies while it borrows a seat, extends it from one hour to two, or returns it.
+
+    The next checkout undoes the borrow, completes the return, and adopts the extension only if the
+    server received it.
+    """
     lease = borrower.checkout() if operation == "borrow" else borrower.checkout_and_borrow()
     if operation == "return":
         borrower.kill_during_fault(fault, lease.return_borrowed)
     else:
         borrower.kill_during_fault(fault, lease.borrow, for_s=2 * HOUR_S)
+
     # Zero hours means that the checkout gets a regular seat.
     assert round(borrower.checkout().expires_in() / HOUR_S) == expected_hours
     assert borrower.used_and_borrowed_counts() == (1, min(1, expected_hours))
@@ -160,8 +166,11 @@ def test_interrupted_extension_leaves_one_borrowed_seat_on_old_server(make_borro
     lease = borrower.checkout_and_borrow()
     borrower.disable_seat_replacement()
     borrower.kill_during_fault(fault, lease.borrow, for_s=2 * HOUR_S)
+
+    # The checkout prefers a free seat, so it uses the borrowed one only in a one-seat pool.
     assert borrower.checkout().is_borrowed is (fault == "offline" and seats == 1)
 
+    # Only the original one-hour seat stays borrowed, and no extension is pending.
     borrower.simulation.advance(1)
     assert borrower.used_and_borrowed_counts()[1] == 1
     assert borrower.borrowed_hours_left() == [1]
@@ -197,7 +206,10 @@ def test_unconfirmed_extension_from_release_0_3_0_does_not_free_seat_in_use(borr
     extension = replace(store.seat, id="00000000-0000-4000-8000-000000000000", answer="")
     store.path.with_stem(extension.id).write_bytes(extension.encode())
 
+    # The server did process the extension, so it now holds its only seat under the new ID.
     assert borrower.server.checkout(extension.id, for_s=HOUR_S, replaces=store.seat.id) == 201
+
+    # Neither another process's checkout nor its explicit return may free that seat.
     with pytest.raises(CheckoutDenied):
         borrower.checkout()
     assert config_error_reason(borrower.start_client().return_borrowed, "F") == "loan-in-use"

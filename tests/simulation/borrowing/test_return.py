@@ -13,8 +13,13 @@ from tests.support.simulated.clients import TTL_S
 
 @pytest.mark.parametrize("by_lease", [True, False])
 def test_return_converts_seat_for_open_lease_ahead_of_queue(borrower, by_lease):
+    """Returning a borrowed seat that a lease is using turns it into a regular seat.
+
+    The pool's only seat must never become free in between, or the queued user would get it.
+    """
     lease = borrower.checkout_and_borrow()
     assert borrower.server.checkout("other-user", user="bob", queue=True) == 202  # Queued.
+
     if by_lease:
         lease.return_borrowed()
     else:
@@ -26,6 +31,7 @@ def test_return_converts_seat_for_open_lease_ahead_of_queue(borrower, by_lease):
     assert lease.valid is True
     assert lease.is_borrowed is False
     assert borrower.used_and_borrowed_counts() == (1, 0)
+
     # Nothing is left to return.
     assert config_error_reason(lease.return_borrowed) == "no-loan"
     reason = config_error_reason(borrower.simulation.current_process.client.return_borrowed, "F")
@@ -34,6 +40,10 @@ def test_return_converts_seat_for_open_lease_ahead_of_queue(borrower, by_lease):
 
 @pytest.mark.parametrize("seats", [1, 2])
 def test_return_to_old_server_leaves_lease_with_regular_seat(make_borrower, seats):
+    """An old server cannot turn a borrowed seat into a regular one in a single request.
+
+    The client needs a separate return and checkout, which must work with or without a spare seat.
+    """
     borrower = make_borrower(seats)
     lease = borrower.checkout_and_borrow()
     borrower.disable_seat_replacement()
@@ -119,6 +129,8 @@ def test_expired_seat_of_open_lease_can_be_returned_offline(borrower):
 
 
 def test_offline_return_emits_no_event_and_leaves_seat_shareable(make_borrower, events):
+    """A return that reaches no server must leave the lease and its file locks as they were."""
+    # Checkouts with the same user and host share a seat.
     borrower = make_borrower(dup_group="UH")
     lease = borrower.checkout_and_borrow()
     events.clear()

@@ -43,6 +43,10 @@ def share_borrowed_seat(tmp_path, monkeypatch):
     """
 
     def start_processes(process_count, *, seats, reacquire="auto"):
+        """Start processes on one computer, and return the simulation and their leases.
+
+        The first borrows a seat. The others share it, as they have the same user and host ("UH").
+        """
         license_terms = {"seats": seats, "borrow_hours": 1, "dup_group": "UH"}
         simulation = stack.enter_context(
             ClientSimulation(tmp_path, monkeypatch.setattr, Random(0), license_terms)
@@ -140,6 +144,7 @@ def test_checkin_cancels_queued_request_of_expired_trial(scenario):
 
 
 def test_refresh_waits_for_unconfirmed_borrow_instead_of_using_trial(tmp_path, monkeypatch):
+    """The client also has a trial, but must keep its seat while a failed borrow is undone."""
     simulation = ClientSimulation(
         tmp_path, monkeypatch.setattr, Random(0), {"seats": 1, "borrow_hours": 1}
     )
@@ -148,10 +153,14 @@ def test_refresh_waits_for_unconfirmed_borrow_instead_of_using_trial(tmp_path, m
         process = scenario.new_process(scenario.computers[0])
         simulation.current_process = process
         lease = simulation.track_lease(process.client.checkout("F"))
+
+        # Responses are lost for five seconds, so the outcome of the borrow is unknown.
         process.computer.network_fault = "drop-responses"
         process.computer.network_fault_until = simulation.now + 5
         with pytest.raises(PalError):
             lease.borrow(for_s=600, timeout=1)
+
+        # A short refresh times out, but a longer one outlasts the fault.
         with pytest.raises(PalError, match="being borrowed or returned"):
             lease.refresh(timeout=1)
         lease.refresh(timeout=30)
@@ -161,6 +170,11 @@ def test_refresh_waits_for_unconfirmed_borrow_instead_of_using_trial(tmp_path, m
 
 
 def test_borrowing_does_not_let_two_displays_share_one_seat(tmp_path, monkeypatch):
+    """The only seat can be shared by processes with the same user, host and display ("UHD").
+
+    One of two such processes borrows it and exits. The other still uses the seat, so a process on a
+    second display must not get it from the stored file.
+    """
     license_terms = {"seats": 1, "borrow_hours": 1, "dup_group": "UHD"}
     with ClientSimulation(tmp_path, monkeypatch.setattr, Random(0), license_terms) as simulation:
         scenario = BorrowingScenario(simulation, Random(0), tmp_path, "UHD")
@@ -174,9 +188,11 @@ def test_borrowing_does_not_let_two_displays_share_one_seat(tmp_path, monkeypatc
 
         running_process = start_process(":0")
         borrowing_process = start_process(":0")
+        # Denying the borrow would be safe too.
         with suppress(SeatsTaken):
             borrowing_process.lease.borrow(for_s=600)
         borrowing_process.client.close()
+
         with pytest.raises(SeatsTaken):
             start_process(":1")
         assert running_process.lease.valid

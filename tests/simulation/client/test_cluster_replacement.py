@@ -16,7 +16,12 @@ pytestmark = pytest.mark.usefixtures("isolated_default_clients")
 def test_client_switches_to_new_cluster_behind_one_of_three_hostnames(
     scenario, call, has_explicit_servers
 ):
-    """Only DNS changes. Normally, one node of three is not enough to replace the cluster ID."""
+    """The old server is down, and one of its three host names now resolves to a new cluster.
+
+    The settings are unchanged, and one node normally cannot replace the known cluster ID. Still, a
+    running lease, a new checkout and a usage query must each switch to it.
+    """
+    # Give the old server three host names, and connect to it.
     scenario.admin.rename_server()
     hostnames = scenario.admin.hostnames
     ini_text = scenario.admin.ini_path.read_text()
@@ -29,10 +34,13 @@ def test_client_switches_to_new_cluster_behind_one_of_three_hostnames(
     lease = scenario.checkout(client)
     if call != "lease":
         lease.checkin()
+
+    # Start the new server, point one old name to it, and restore the INI file.
     new_server = scenario.admin.redirect_to_new_server(TWO_SEATS)
     scenario.old_server.is_down = True
     scenario.simulation.servers_by_host[hostnames[1]] = new_server
     scenario.admin.write_ini(ini_text)
+
     if call == "lease":
         assert scenario.stays_valid_over_time(lease)
     elif call == "checkout":

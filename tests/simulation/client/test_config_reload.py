@@ -101,7 +101,10 @@ def test_unexpected_reload_error_is_logged_once(scenario, monkeypatch, caplog):
 def test_fallback_ini_takes_effect_10_seconds_after_active_ini_is_removed(
     scenario, monkeypatch, missing_s, is_deleted
 ):
-    """The grace period starts at the file's change, although the client only notices it later."""
+    """first.ini is deleted or emptied, so site.ini takes over after a 10-second grace period.
+
+    The period starts at the file's change, although the client only notices it ``missing_s`` later.
+    """
     monkeypatch.setattr(
         "palclient.environment.find_application_directory", lambda: str(scenario.directory)
     )
@@ -110,9 +113,12 @@ def test_fallback_ini_takes_effect_10_seconds_after_active_ini_is_removed(
     first_ini.write_text(scenario.admin.ini_path.read_text())
     client = Client(ini_names=("first.ini", "site.ini"), publisher_keys=publisher_keys)
     client.usage()
+
+    # Only site.ini points to the new server.
     new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
     scenario.old_server.is_down = True
     scenario.simulation.advance(100)
+
     if is_deleted:
         first_ini.unlink()
     else:
@@ -120,6 +126,7 @@ def test_fallback_ini_takes_effect_10_seconds_after_active_ini_is_removed(
     removed_at = scenario.simulation.now
     file_times = (0, scenario.simulation.wall_s)
     scenario.simulation.advance(missing_s)
+    # Give the change its simulated time. A deletion shows in the directory's modification time.
     os.utime(scenario.directory if is_deleted else first_ini, file_times)
     scenario.checkout(client, timeout=20)
     assert new_server.seats_in_use() == 1

@@ -53,13 +53,17 @@ def test_checkout_notices_ini_restored_with_old_mtime(scenario):
 
 
 def test_checkout_falls_back_to_site_file_when_user_file_is_deleted(scenario):
+    # The site-wide INI file points to the old server.
     write_ini_file(scenario.directory / "site", scenario.admin.ini_path.read_bytes())
     lease = top_level_checkout(scenario, ini=None)
+
+    # The user's INI file overrides it, and the lease moves to the new server.
     new_server = scenario.admin.redirect_to_new_server(TWO_SEATS)
     scenario.old_server.is_down = True
     user_ini = write_ini_file(scenario.directory / "user", scenario.admin.ini_path.read_bytes())
     assert scenario.stays_valid_over_time(lease)
 
+    # Without the user's file, a new checkout goes to the old server. The first lease stays.
     scenario.old_server.is_down = False
     user_ini.unlink()
     top_level_checkout(scenario, ini=None)
@@ -160,6 +164,10 @@ def test_checkout_queued_on_new_server_takes_no_seat_on_old_server(scenario):
 
 @pytest.mark.parametrize("change", ["not serving", "renamed", "invalid"])
 def test_checkout_queues_on_old_server_if_ini_offers_no_alternative(scenario, change):
+    """The pool is full, and the edited INI file names a dead server, the same server or none.
+
+    The checkout must wait in the old server's queue instead of failing.
+    """
     blocking_lease = scenario.checkout(count=2)
     if change == "not serving":
         scenario.admin.redirect_to_new_server(ONE_SEAT).is_down = True
@@ -167,6 +175,8 @@ def test_checkout_queues_on_old_server_if_ini_offers_no_alternative(scenario, ch
         scenario.admin.rename_server(keep_old_names=True)
     else:
         scenario.admin.write_ini("")
+
+    # Both seats are checked in after five seconds.
     scenario.call_later(5, lambda: blocking_lease._session.checkin_later(blocking_lease.id))
     scenario.checkout(wait=35)
     assert scenario.old_server.seats_in_use() == 1

@@ -37,6 +37,10 @@ def test_feature_missing_after_redirect_does_not_affect_other_lease(scenario, is
 
 
 def test_refused_renewal_of_removed_feature_does_not_delay_other_lease(scenario):
+    """A client holds features M and F, and M is then removed from the server's license.
+
+    F must still be renewed on time. An overdue renewal would emit a `Suspect` event.
+    """
     replace_license(scenario, scenario.old_server, Feature("M", seats=1), Feature("F", seats=1))
     scenario.simulation.track_lease(scenario.client.checkout("M"))
     scenario.simulation.advance(5)

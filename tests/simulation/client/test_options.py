@@ -55,10 +55,15 @@ def client(request, scenario):
 
 @pytest.fixture(params=["checkout", "acheckout", "seat", "Client", "AsyncClient"])
 def checkout(request, scenario):
-    """Return a function that checks out with the client's ``settings`` and the call's options."""
+    """Return a checkout function for each public entry point, such as ``seat`` or ``Client``."""
     entry_point = getattr(palclient, request.param)
 
     def checkout(settings=None, **options):
+        """Check out feature F, and return the lease.
+
+        A client class takes ``settings`` in its constructor, and a function takes them together
+        with ``options``.
+        """
         settings = scenario.admin.client_options | (settings or {})
         call = (
             entry_point(**settings).checkout
@@ -66,6 +71,7 @@ def checkout(request, scenario):
             else partial(entry_point, **settings)
         )
         lease = result_of(call("F", **options))
+        # `palclient.seat` returns a handle. The simulation needs the shared lease behind it.
         scenario.simulation.track_lease(lease._shared.lease if request.param == "seat" else lease)
         return lease
 

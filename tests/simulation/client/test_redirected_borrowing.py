@@ -20,10 +20,13 @@ def test_borrowed_seat_moves_to_new_server_only_at_expiry(scenario):
     new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
     scenario.old_server.is_down = True
 
+    # Only the server that lent the seat can extend it.
     with pytest.raises(TriadUnavailable, match="granted by the previous servers"):
         lease.borrow(for_s=3000)
     assert lease.is_borrowed is True
     assert new_server.seats_in_use() == 0
+
+    # The seat expires after 300 s, and the lease takes a regular seat on the new server.
     assert scenario.stays_valid_over_time(lease, seconds=400)
     assert lease.is_borrowed is False
     assert new_server.seats_in_use() == 1
@@ -71,10 +74,14 @@ def test_seat_borrowed_from_new_server_is_returned_there(scenario, returned_by):
     scenario.client.usage()
     new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
     Client(**scenario.admin.client_options).borrow("F", for_s=300)
+
     if returned_by == "client":
         scenario.client.return_borrowed("F")
         assert new_server.seats_in_use() == 0
         return
+
+    # A lease uses the borrowed seat until it is returned or expires. It must then continue on a
+    # regular seat from the new server.
     lease = scenario.checkout(offline="prefer")
     scenario.old_server.is_down = returned_by == "expiry"
     if returned_by == "lease":

@@ -200,6 +200,10 @@ def test_checkout_with_short_timeout_follows_redirect(scenario):
 
 
 def test_checkout_follows_at_most_three_redirects(app):
+    """Every server denies the checkout, and the INI file points to yet another after each denial.
+
+    The client must give up instead of following the changes until its timeout.
+    """
     admin = app.scenario.admin
     new_servers = []
 
@@ -210,6 +214,7 @@ def test_checkout_follows_at_most_three_redirects(app):
     app.checkout().checkin()
     app.simulation.after_request = redirect_after_denial
 
+    # No server has three seats.
     with pytest.raises(PalError):
         app.scenario.checkout(count=3, timeout=30)
     assert sum("DENIED" in server.read_debug_log() for server in new_servers) == 3

@@ -143,14 +143,19 @@ def test_lost_responses_from_new_server_do_not_take_second_seat(scenario, monkey
 
 def test_reactivated_idle_lease_queues_on_new_server(scenario):
     lease = scenario.checkout()
+    # Start the idle timer, and let the lease release its seat.
     lease.touch()
     scenario.simulation.advance(IDLE_TIMEOUT_S + 5)
+
     new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
     scenario.old_server.is_down = True
     new_server.checkout("other-user", for_s=3600)
+
+    # The user is active again, but the new server's only seat is taken.
     with lease.busy():
         scenario.simulation.advance(TTL_S)
         new_server.checkin("other-user")
+        # The freed seat goes to the queued lease, not to a newcomer.
         assert new_server.checkout("third-user") == "seats-taken"
         assert scenario.events_of(Waiting)
         scenario.simulation.advance(6)
@@ -182,14 +187,22 @@ def test_seat_calls_share_one_lease_across_redirect(scenario, is_lost):
 
 @pytest.mark.parametrize("change", ["move", "secure", "move and fail"])
 def test_reactivated_lease_uses_trial_only_if_new_server_is_also_down(scenario, change):
+    """While the lease is idle, its server is replaced or starts to require TLS and a key.
+
+    The lease must try the new settings before it falls back to the trial.
+    """
     lease = scenario.checkout(scenario.make_client_with_trial())
+    # Start the idle timer, and let the lease release its seat.
     lease.touch()
     scenario.simulation.advance(IDLE_TIMEOUT_S + 5)
+
     if change == "secure":
         scenario.admin.secure_server()
     else:
         scenario.admin.redirect_to_new_server(ONE_SEAT).is_down = change == "move and fail"
         scenario.old_server.is_down = True
+
+    # New activity makes the lease reclaim a seat.
     lease.touch()
     scenario.simulation.advance(30)
     is_trial_by_event = [event.grant.is_trial for event in scenario.events_of(Reacquired)]
@@ -251,11 +264,15 @@ def test_lease_does_not_move_to_cloned_server_without_its_feature(scenario):
 
 def test_second_redirect_cancels_queued_request_on_first_target(scenario):
     lease = scenario.checkout()
+    # Start the idle timer, and let the lease release its seat.
     lease.touch()
     scenario.simulation.advance(IDLE_TIMEOUT_S + 5)
+
     first_target = scenario.admin.redirect_to_new_server(ONE_SEAT)
     scenario.old_server.is_down = True
     first_target.checkout("other-user", for_s=3600)
+
+    # The user is active again, so the lease queues for the first target's only seat.
     with lease.busy():
         scenario.simulation.advance(20)
         second_target = scenario.admin.redirect_to_new_server(ONE_SEAT)
@@ -311,6 +328,8 @@ def test_lost_lease_uses_trial_if_old_server_is_full_and_new_is_down(
 ):
     lease = scenario.checkout(scenario.make_client_with_trial())
     scenario.simulation.advance(1)
+
+    # The lease expires while the computer sleeps, and another user takes both seats.
     scenario.simulation.suspend_clients(3 * TTL_S)
     assert scenario.old_server.checkout("other-user", count=2, for_s=3600) == 201
     scenario.admin.redirect_to_new_server(ONE_SEAT).is_down = True
@@ -331,12 +350,16 @@ def test_lease_with_short_ttl_follows_redirect_before_expiry(scenario):
 
 def test_every_reactivated_lease_queues_on_full_new_server(scenario):
     leases = [scenario.checkout(), scenario.checkout()]
+    # Start the idle timers, and let both leases release their seats.
     for lease in leases:
         lease.touch()
     scenario.simulation.advance(IDLE_TIMEOUT_S + 5)
+
     new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
     scenario.old_server.is_down = True
     new_server.checkout("other-user", for_s=3600)
+
+    # New activity makes both leases request the only seat, which is taken.
     for lease in leases:
         lease.touch()
     scenario.simulation.advance(15)
@@ -347,9 +370,14 @@ def test_every_reactivated_lease_queues_on_full_new_server(scenario):
 
 
 def test_unresponsive_new_server_gets_one_checkout_not_one_per_feature(scenario, monkeypatch):
+    """Three leases must move to a new server, which grants seats but whose responses are lost.
+
+    The client must not tie up a seat of every feature there with checkouts that it cannot confirm.
+    """
     replace_license(scenario, scenario.old_server, *(Feature(name, seats=1) for name in "ABC"))
     for name in "ABC":
         scenario.simulation.track_lease(scenario.client.checkout(name))
+
     replace_license(
         scenario,
         scenario.admin.redirect_to_new_server(ONE_SEAT),

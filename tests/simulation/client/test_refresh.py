@@ -86,6 +86,7 @@ def test_server_override_lasts_until_settings_are_saved_or_changed(
         scenario.admin.write_ini(ini_text)
         os.utime(scenario.admin.ini_path, (0, original_mtime))
 
+    # Start a second server without changing the INI file, and select it as the dialog does.
     new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
     restore_ini()
     override = ServerOverride(
@@ -93,13 +94,16 @@ def test_server_override_lasts_until_settings_are_saved_or_changed(
     )
     cluster_session, flow = lease._begin_refresh(timeout=1, wait=0, override=override)
     scenario.simulation.run_flow(flow, cluster_session.transport)
+
     new_server.is_down = True
     if settings_change == "saved":
+        # Saving any INI file from this process cancels the override.
         monkeypatch.setattr(
             "palclient.client.connection.fingerprints.saved_files",
             ["a file that was deleted again"],
         )
     elif settings_change == "changed and back":
+        # So does an edit of the INI file, even if it is later reverted.
         scenario.admin.write_ini()
         scenario.simulation.advance(TTL_S / 2)
         restore_ini()
@@ -110,6 +114,10 @@ def test_server_override_lasts_until_settings_are_saved_or_changed(
 
 
 def test_refresh_emits_reacquired_only_if_license_changed(app):
+    """A floating lease is refreshed with a new, an unchanged and an extended node-locked license.
+
+    Only the first and third refresh may emit an event.
+    """
     lease = app.checkout()
     for new_terms, total_events in [({"expires": TODAY}, 1), (None, 1), ({"expires": TOMORROW}, 2)]:
         if new_terms:
@@ -251,12 +259,17 @@ def test_refresh_of_trial_queues_on_new_server(app):
 
 
 def test_refresh_reuses_queue_position_of_reactivated_lease(scenario):
+    """A lease that is already queued must not join the queue a second time when refreshed."""
     lease = scenario.checkout()
+    # Start the idle timer, and let the lease release its seat.
     lease.touch()
     scenario.simulation.advance(IDLE_TIMEOUT_S + 5)
+
+    # Another user takes both seats, so new activity makes the lease queue.
     assert scenario.old_server.checkout("other-user", count=2, for_s=3600) == 201
     lease.touch()
     scenario.simulation.advance(1)
+
     scenario.call_later(3, lambda: scenario.old_server.checkin("other-user"))
     lease.refresh(wait=30)
 
@@ -278,6 +291,7 @@ def test_refresh_gets_new_seat_after_removal_by_administrator(app):
 
 
 def test_refresh_reports_same_seat_if_server_kept_lost_lease(app):
+    """Renewals reach the server, but the responses are lost, so only the client sees an expiry."""
     lease = app.checkout()
     computer = app.simulation.current_process.computer
     computer.network_fault = "drop-responses"
@@ -323,26 +337,34 @@ def test_refresh_timeout_covers_both_server_discovery_and_checkout(app, monkeypa
 
 @pytest.mark.parametrize("is_borrowed", [False, True])
 def test_refresh_switches_client_config_to_redirected_servers(app, is_borrowed):
+    """After a refresh, ``client.config`` must show the host names that are now in the INI file."""
     lease = app.scenario.checkout()
     admin = app.scenario.admin
     if is_borrowed:
+        # A borrowed seat stays with its server, so only change that server's names.
         lease.borrow(for_s=3600)
         admin.rename_server(keep_old_names=True)
     else:
         admin.redirect_to_new_server(TWO_SEATS)
+
     lease.refresh()
     assert app.scenario.client.config.servername.endpoints[0].host == admin.hostnames[0]
 
 
 def test_lease_follows_ini_file_that_refresh_read_from_environment(app, monkeypatch):
+    """A refresh rereads PALCLIENT_INI. The lease must then watch the file that it names."""
     admin = app.scenario.admin
     first_ini = app.scenario.directory / "first.ini"
     first_ini.write_text(admin.ini_path.read_text())
     monkeypatch.setenv("PALCLIENT_INI", str(first_ini))
     lease = app.scenario.checkout(Client(publisher_keys=[app.simulation.publisher_key.public]))
+
+    # Switch to the administrator's INI file.
     monkeypatch.setenv("PALCLIENT_INI", str(admin.ini_path))
     second_server = admin.redirect_to_new_server(ONE_SEAT)
     lease.refresh()
+
+    # A later redirect in that file moves the lease without another refresh.
     third_server = admin.redirect_to_new_server(ONE_SEAT)
     second_server.is_down = True
     app.simulation.advance(TTL_S * 0.8)
@@ -371,11 +393,14 @@ def test_denied_server_override_is_not_used_later(app):
 
 
 def test_server_override_replaces_borrowed_seat(app):
+    """A server entered in the license dialog takes precedence over a valid borrowed seat."""
     lease = app.checkout()
     lease.borrow(for_s=3600)
     new_server = app.simulation.add_server(
         app.scenario.directory / "new", "new.invalid", ONE_SEAT
     ).start()
+
+    # Refresh the lease with that server, as the dialog does.
     override = ServerOverride(servername=palclient.parse_servername("27000@new.invalid"))
     cluster_session, flow = lease._begin_refresh(timeout=1, wait=0, override=override)
     app.simulation.run_flow(flow, cluster_session.transport)
@@ -385,20 +410,26 @@ def test_server_override_replaces_borrowed_seat(app):
 
 
 def test_refresh_with_server_override_ignores_node_locked_license(app):
+    """A server entered in the license dialog takes precedence over an installed license."""
+
     def refresh_with_override():
+        """Refresh the lease with an explicit server, as the dialog does."""
         override = ServerOverride(servername=palclient.parse_servername(SERVERNAME))
         cluster_session, flow = lease._begin_refresh(timeout=1, wait=None, override=override)
         app.simulation.run_flow(flow, cluster_session.transport)
 
     app.install_license(PERPETUAL)
     lease = app.checkout()
+    # Repeating the refresh must not take a second seat.
     for _ in range(2):
         refresh_with_override()
         assert source_of(lease) == "floating"
         assert app.server.seats_in_use() == 1
 
-    # A plain refresh returns to the license, which then does not hide the server's failure.
+    # A plain refresh switches back to the node-locked license.
     lease.refresh()
+
+    # If the entered server is down, the user must see the error, and keep that license.
     app.server.is_down = True
     with pytest.raises(TriadUnavailable):
         refresh_with_override()

@@ -51,9 +51,12 @@ def test_old_access_key_is_not_sent_to_new_server(scenario):
 
 def test_idle_lease_reclaims_seat_after_tls_and_access_key_are_enabled(scenario):
     lease = scenario.checkout()
+    # Start the idle timer, and let the lease release its seat.
     lease.touch()
     scenario.simulation.advance(IDLE_TIMEOUT_S + 5)
+
     scenario.admin.secure_server()
+    # New activity starts a reclaim, which needs the new settings from the INI file.
     lease.touch()
     scenario.simulation.advance(6)
 
@@ -93,16 +96,19 @@ def test_refresh_after_enabling_tls_takes_no_second_seat(scenario):
 def test_borrowed_seat_can_be_extended_or_released_after_enabling_tls(
     scenario, operation, refreshes
 ):
+    """The seat was borrowed without TLS. The lease must adopt TLS, even without a refresh."""
     lease = scenario.checkout()
     until = lease.borrow(for_s=300).until
     scenario.admin.secure_server()
     if refreshes:
         lease.refresh()
+
     if operation == "extend":
         assert lease.borrow(for_s=3000).until > until
     elif operation == "return":
         lease.return_borrowed()
 
+    # A seat that was neither extended nor returned expires after 300 s, and is replaced.
     assert scenario.stays_valid_over_time(lease, seconds=400)
     assert lease.is_borrowed == (operation == "extend")
     assert scenario.old_server.seats_in_use() == 1
@@ -205,10 +211,14 @@ def test_return_borrowed_after_access_key_change_does_not_interrupt_lease(scenar
 def test_reclaim_uses_previous_access_key_if_new_one_is_malformed(scenario):
     scenario.admin.secure_server(has_tls=False)
     lease = scenario.checkout()
+    # Start the idle timer, and let the lease release its seat.
     lease.touch()
     scenario.simulation.advance(IDLE_TIMEOUT_S + 5)
+
+    # The INI file gets an invalid key, with a space. The server still accepts the previous one.
     scenario.admin.access_key = "two words"
     scenario.admin.write_ini()
+    # New activity makes the lease reclaim its seat.
     lease.touch()
     scenario.simulation.advance(1)
 
@@ -216,7 +226,11 @@ def test_reclaim_uses_previous_access_key_if_new_one_is_malformed(scenario):
 
 
 def test_disabling_tls_affects_new_checkout_but_not_existing_lease(scenario, monkeypatch):
-    """A higher-priority INI file without TLS appears, which only a full search finds."""
+    """The server turns TLS off, and a higher-priority INI file without TLS appears.
+
+    Only a new checkout's full search finds that file. The running lease must expire rather than
+    drop TLS silently.
+    """
     monkeypatch.setattr(
         "palclient.environment.find_application_directory", lambda: str(scenario.directory)
     )
@@ -226,6 +240,7 @@ def test_disabling_tls_affects_new_checkout_but_not_existing_lease(scenario, mon
     tls_lease = scenario.simulation.track_lease(
         palclient.checkout("F", ini_names=ini_names, publisher_keys=publisher_keys)
     )
+
     scenario.old_server.has_tls = False
     (scenario.directory / "first.ini").write_text(
         scenario.admin.ini_path.read_text().replace("TLS=yes", "")

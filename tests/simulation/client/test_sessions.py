@@ -53,15 +53,20 @@ def test_leases_in_shared_session_follow_their_own_ini_files(scenario, change):
 
 
 def test_pool_retires_idle_sessions_but_keeps_session_with_lease(scenario):
+    """The client opens a session per server, and repeated redirects must not accumulate them."""
     lease = scenario.checkout()
     lease_session = scenario.client._provider.open()
+
+    # Each iteration forces a checkout on a new server, and leaves its session idle.
     for _ in range(MAX_IDLE_SESSIONS + 3):
         scenario.old_server.is_down = True
         scenario.admin.server.is_down = True
         scenario.admin.redirect_to_new_server(ONE_SEAT)
         scenario.checkout().checkin()
         scenario.old_server.is_down = False
-    # Three were active at the last cleanup: the lease's, the previous server's and the new one's.
+
+    # Three sessions do not count as idle, because they were in use at the last cleanup: those of
+    # the lease, the previous server and the newest server.
     assert len(lease_session.pool.sessions) == MAX_IDLE_SESSIONS + 3
     assert lease_session in lease_session.pool.sessions
     assert scenario.stays_valid_over_time(lease) is True
@@ -110,7 +115,11 @@ def test_concurrent_checkouts_in_shared_session_follow_their_own_ini_files(scena
 
 @pytest.mark.parametrize("call", ["refresh", "borrow", "claim"])
 def test_lease_keeps_one_seat_when_new_settings_split_shared_session(scenario, call):
-    """Two leases use the same server through different INI files, and only one file changes."""
+    """Two leases use the same server through different INI files, and only one file changes.
+
+    That lease moves to its own session when it next reclaims, refreshes or borrows. The server must
+    still count one seat per lease.
+    """
     admin = scenario.admin
     other_ini = scenario.directory / "other.ini"
     other_ini.write_text(admin.ini_path.read_text())
@@ -118,7 +127,9 @@ def test_lease_keeps_one_seat_when_new_settings_split_shared_session(scenario, c
         palclient.checkout("F", **admin.client_options | {"ini": other_ini})
     )
     lease = scenario.simulation.track_lease(palclient.checkout("F", **admin.client_options))
+
     if call == "claim":
+        # Release the seat by idling, then reclaim it with a new access key.
         lease.touch()
         scenario.simulation.advance(IDLE_TIMEOUT_S + 5)
         admin.secure_server(has_tls=False)

@@ -173,7 +173,8 @@ def test_license_stays_valid_until_lagging_wall_clock_reaches_expiry(app, monkey
     assert app.sources_over_time(lease, seconds=1) == [None]
 
 
-def test_seat_expired_during_sleep_is_reclaimed_before_trial_is_used(app):
+def test_lease_falls_back_to_trial_in_outage_but_not_after_sleep(app):
+    """A seat that expired during sleep is reclaimed, because the server is still reachable."""
     lease = app.checkout(has_trial=True)
     app.simulation.advance(1)
     app.simulation.suspend_clients(3 * TTL_S)
