@@ -153,6 +153,7 @@ class InvariantChecker:
 
         The deadlines are computed independently of the product. Also check denied renewals.
         """
+        # A check-in. A batch lists its IDs in the response, and a single one has it in the URL.
         if response.status == 200 and (
             call.request.method == "DELETE" or call.request.target == "/v1/returns"
         ):
@@ -161,10 +162,13 @@ class InvariantChecker:
             )
             self._returned.update(results)
             return
+
+        # Otherwise, only successful checkouts (PUT) and renewals matter.
         is_about_leases = call.request.method == "PUT" or call.request.target == "/v1/renewals"
         if response.status >= 300 or not is_about_leases:
             return
         body = _parse_body(response.body)
+        # Only a grant has a sequence number. An unchanged number means that it is the same seat.
         if "seq" in body and body["id"] in client.records:
             self._expected_same_seat = client.records[body["id"]].grant.seq == body["seq"]
         if "results" in body:
@@ -173,6 +177,8 @@ class InvariantChecker:
             results = {body["id"]: body}
         else:
             results = {}
+
+        # The TTL counts from the sending of the request, plus the time it waited on the server.
         for lease_id, result in results.items():
             if "ttl_s" in result:
                 deadline = response.sent_at + (1 - CLOCK_MARGIN) * (
@@ -234,17 +240,19 @@ class InvariantChecker:
 
     def after_node(self, node: SimulatedNode, effects: tuple[Effect, ...]) -> None:
         """Check the grants and expiries of a node's step, and that there is only one master."""
-        term: object = None
+        serving_term: object = None
         for effect in effects:
             if isinstance(effect, Answer):
+                # Success means that the node acts as master, except in a status response ("state").
                 if effect.status < 300 and "state" not in effect.body:
-                    term = effect.body["term"]
+                    serving_term = effect.body["term"]
+                    # Only a grant has a sequence number.
                     if "seq" in effect.body:
                         self._check_grant(node, effect)
             elif isinstance(effect, ReportLine) and effect.members.get("reason") == "EXPIRED":
                 self._check_expiry(node, effect.members)
-        if term is not None:
-            self._check_single_master(node, term)
+        if serving_term is not None:
+            self._check_single_master(node, serving_term)
 
     def _check_single_master(self, node: SimulatedNode, term: object) -> None:
         if (node.name, term) != self._last_master:
@@ -256,10 +264,10 @@ class InvariantChecker:
                 self.fail("two serve", f"{node.name} responds while {other.name} may serve")
 
     def _check_grant(self, node: SimulatedNode, response: Answer) -> None:
-        """Check the sequence number of a grant.
+        """Check that a grant allocates its seats once, and has a valid sequence number.
 
-        A new grant must have the highest number so far, an older grant the number that it had
-        before.
+        A new grant (201) must have the highest number so far. The number of a repeated grant must
+        not decrease.
         """
         lease_id: Any = response.body["id"]
         seq: Any = response.body["seq"]
@@ -272,6 +280,7 @@ class InvariantChecker:
                 self.fail("exactly once", f"{node.name} counts a user twice: {users}")
             if lease_id in self._returned:
                 self.fail("exactly once", f"{node.name} grants {lease_id}, which was returned")
+
             if seq <= self._highest_seq:
                 self.fail(
                     "fencing",
@@ -289,9 +298,9 @@ class InvariantChecker:
     def _check_expiry(self, node: SimulatedNode, fields: Any) -> None:
         """Check that no lease expires on a master because a running client forgot to return it.
 
-        A confirmed return may be lost in a power cut, as a grant may (E2). A client cannot know of
-        a request that the network duplicated, or that a second node serves before it learns that
-        the first one denied it. Each of these costs a seat for one lease time.
+        The client is not at fault if a power cut lost its confirmed check-in. Nor can it know of a
+        request that the network duplicated, or that a second node served after the first denied it.
+        Each of these blocks a seat for one TTL.
         """
         lease_id = fields["id"]
         client = next(client for client in self.clients if client.name == fields["holder"]["host"])

@@ -141,7 +141,8 @@ class SimulatedClient:
         progress = flows.CheckoutProgress()
         timeouts = flows.CheckoutTimeouts(timeout_s=timeout_s, wait_s=wait_s)
 
-        def finish(result: flows.CheckoutResult | None, error: PalError | None) -> None:
+        def on_checkout_done(result: flows.CheckoutResult | None, error: PalError | None) -> None:
+            """Track a granted lease, or queue a check-in if a failed checkout may hold seats."""
             self.in_flight_ids.discard(lease_id)
             if result is not None:
                 record = LeaseRecord(
@@ -164,7 +165,7 @@ class SimulatedClient:
             flows.checkout(
                 request, self.context, timeouts, progress, now=self.local_now, on_waiting=self._emit
             ),
-            finish,
+            on_checkout_done,
         )
         return lease_id
 
@@ -177,13 +178,15 @@ class SimulatedClient:
         del self.records[lease_id]
         self.in_flight_ids.add(lease_id)
 
-        def finish(result: flows.CheckinResult, _error: PalError | None) -> None:
+        def on_checkin_done(result: flows.CheckinResult, _error: PalError | None) -> None:
+            """Queue a retry if no server confirmed the check-in."""
             self.in_flight_ids.discard(lease_id)
             if not result.ids:
                 self.leases.queue_checkin(lease_id, now=self.local_now)
 
         self._start_flow(
-            flows.send_checkin((lease_id,), self.context, now=self.local_now, timeout_s=2.0), finish
+            flows.send_checkin((lease_id,), self.context, now=self.local_now, timeout_s=2.0),
+            on_checkin_done,
         )
 
     # --- borrowed seats ---
@@ -208,6 +211,8 @@ class SimulatedClient:
             holder=Holder(user=self.user, host=self.name),
             nonce=self.owner.nonce(seat_id),
         )
+
+        # Record the seat before sending the request, whose response may be lost.
         sent_at = self.wall_s
         pending = BorrowedSeatRecord(
             id=seat_id,
@@ -219,12 +224,14 @@ class SimulatedClient:
         )
         self.borrowed[seat_id] = pending
 
-        def finish(
+        def on_borrow_done(
             result: MasterResponse | MasterUnavailableResult, _error: PalError | None
         ) -> None:
+            """Store the server's confirmation, if any, and report whether the borrow succeeded."""
             reply = result.reply if isinstance(result, MasterResponse) else None
             if isinstance(reply, BorrowReply):
                 body: Any = reply.response.body
+                # Most simulations skip JSON encoding, but the stored response must be encoded.
                 if not isinstance(body, bytes):
                     reply = replace(
                         reply, response=replace(reply.response, body=json.dumps(body).encode())
@@ -237,7 +244,7 @@ class SimulatedClient:
         now = self.local_now
         request = BorrowRequest(checkout=checkout, for_s=for_s)
         self._start_flow(
-            send_to_master(request, self.context, now=now, deadline=now + timeout_s), finish
+            send_to_master(request, self.context, now=now, deadline=now + timeout_s), on_borrow_done
         )
         return seat_id
 
@@ -247,9 +254,10 @@ class SimulatedClient:
         self.borrowed[seat_id] = replace(seat, is_returning=True)
         self.world.record(self.name, f"returns {seat_id}, which is borrowed")
 
-        def finish(
+        def on_return_done(
             result: MasterResponse | MasterUnavailableResult, _error: PalError | None
         ) -> None:
+            """Update the seat's record with the outcome of the return."""
             updated_seat = seat.after_return(result)
             # A record without a stored response is unusable, but stays known to the checks.
             self.borrowed[seat_id] = (
@@ -260,7 +268,7 @@ class SimulatedClient:
         request = seat.build_return_request()
         now = self.local_now
         self._start_flow(
-            send_to_master(request, self.context, now=now, deadline=now + timeout_s), finish
+            send_to_master(request, self.context, now=now, deadline=now + timeout_s), on_return_done
         )
 
     def borrowed_seats(self) -> int:
@@ -431,7 +439,8 @@ class SimulatedClient:
             # A later request may reuse the ID of a cancelled one.
             return task.open_requests.get(call.id, (None,))[0] is call
 
-        def fail(kind: FailureKind, detail: str, *, sent: bool) -> None:
+        def post_failure(kind: FailureKind, detail: str, *, sent: bool) -> None:
+            """Report a failure to the flow, unless the request has finished or was cancelled."""
             if is_open():
                 self._post(
                     task,
@@ -446,8 +455,9 @@ class SimulatedClient:
                 )
 
         def receive_response(status: int, body: Any) -> None:
+            """Pass a node's response or connection reset to the flow, if it is still waiting."""
             if status == RESET:
-                fail(FailureKind.RESET, "reset", sent=True)
+                post_failure(FailureKind.RESET, "reset", sent=True)
             elif is_open():
                 now = self.local_now
                 event = HttpResponse(
@@ -461,13 +471,17 @@ class SimulatedClient:
                 self._post(task, verify(event), call)
 
         def deliver_request() -> None:
+            """Hand the request to the node, and send its response or refusal back to the client."""
             nonlocal arrivals
             arrivals += 1
             if arrivals == 2:
+                # The network duplicated the request. Record the checkout ID that ends its URL.
                 self.duplicated_ids.add(call.request.target.rpartition("/")[2])
             if not node.accepts_connections:
                 self.world.send(
-                    node.name, self.name, lambda: fail(FailureKind.REFUSED, "refused", sent=False)
+                    node.name,
+                    self.name,
+                    lambda: post_failure(FailureKind.REFUSED, "refused", sent=False),
                 )
                 return
             node.receive_request(
@@ -481,5 +495,5 @@ class SimulatedClient:
         self.world.send(self.name, node.name, deliver_request)
         self.world.at(
             self.clock.to_true(call.response_deadline),
-            lambda: fail(FailureKind.TIMED_OUT, "no answer", sent=True),
+            lambda: post_failure(FailureKind.TIMED_OUT, "no answer", sent=True),
         )

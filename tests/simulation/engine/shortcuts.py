@@ -124,6 +124,7 @@ def unfrozen_dataclasses() -> Iterator[None]:
 
 
 def _find_frozen_dataclasses() -> list[Any]:
+    """Return the product's frozen dataclasses whose ``__init__`` can safely be replaced."""
     modules = [
         module for name, module in sys.modules.items() if name.partition(".")[0] in PRODUCT_PACKAGES
     ]
@@ -133,6 +134,7 @@ def _find_frozen_dataclasses() -> list[Any]:
         for cls in vars(module).values()
         if isinstance(cls, type) and is_dataclass(cls)
     }
+    # A frozen dataclass defines `__setattr__`. A replaced `__init__` would skip `__post_init__`.
     return [
         cls
         for cls in classes

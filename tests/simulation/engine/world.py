@@ -76,12 +76,17 @@ class DiscreteEventSimulator:
         self.run_until(self.now + seconds)
 
     def run_until(self, end: float) -> None:
-        """Run all actions that are due before ``end``."""
+        """Run all actions that are due by ``end``, in order of time.
+
+        To detect endless loops, fail after too many actions in total or at a single instant.
+        """
+        # A heap of (due time, insertion order, action).
         queue = self._queue
         pop = heapq.heappop
         limit = min(MAX_EVENTS, self.events + MAX_EVENTS_PER_INSTANT)
         while queue and queue[0][0] <= end:
             if queue[0][0] > self.now:
+                # Time advances, so the allowance for one instant starts again.
                 limit = min(MAX_EVENTS, self.events + MAX_EVENTS_PER_INSTANT)
             self.now, _, action = pop(queue)
             self.events += 1

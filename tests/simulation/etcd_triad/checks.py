@@ -22,7 +22,7 @@ class EtcdInvariantChecker(checks.InvariantChecker):
     term_began_at = 0.0
 
     def on_term(self, server):
-        """Check that a new master knows each seat that a client may use (G2, B1)."""
+        """Check that a new master knows each seat that a client may use, and its full TTL."""
         self.term_began_at = self.world.now
         for client in self.clients:
             now = client.local_now
@@ -34,6 +34,7 @@ class EtcdInvariantChecker(checks.InvariantChecker):
                 if wall_s < borrowed.until
                 and not borrowed.explain_unusable(client.owner, wall_s, None)
             ]
+
             for key in (*lease_ids, *borrowed_ids):
                 if not server.table.first_seat(key):
                     self.fail("lost grant", f"{server.name} begins a term without {key}")
@@ -60,10 +61,12 @@ class EtcdInvariantChecker(checks.InvariantChecker):
             for key, entry in etcd.state.pairs.items()
             if key.startswith((PREFIX + TABLE_PREFIX).encode())
         }
+
         for server in self.nodes:
             store = server.node.store
             local_rows = store._local_copy.rows()
             cache = store._replica.cache
+            # The "mark" row identifies the table's last write, so equal marks mean up to date.
             if cache and local_rows.get(TABLE_PREFIX + "mark") == rows.get(TABLE_PREFIX + "mark"):
                 expected = _seats_by_checkout(_table_from_rows(rows))
                 if (

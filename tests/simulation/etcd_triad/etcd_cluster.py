@@ -37,12 +37,17 @@ class FakeEtcdCluster:
         self.state.on_commit = self._on_commit
         self.on_write = lambda _sender, _events: None
         self.leader = MEMBERS[0]
+
+        # Faults of etcd members: stopped, or partitioned while still acting as leader.
         self.down = set()
         self.deposed = {}
+
+        # For each of these faults, the names of the license servers that it affects.
         self.lost_responses = set()
         self.late_writes = set()
         self.late_responses = set()
         self.watch_gaps = set()
+
         self.sender = ""
         self.watches = []
         self._pending_writes = []
@@ -196,14 +201,18 @@ class FakeEtcdWatch:
         self._is_scheduled = False
         if self not in cluster.watches or self._member in cluster.deposed:
             return
+
         if cluster.world.is_cut(self._member, self._server):
+            # Retry until the network partition heals.
             self.schedule_delivery(0.5)
         elif self._member in cluster.down or not cluster.leader:
             self.terminate(EtcdError(*NO_LEADER))
         else:
             try:
+                # etcd's first write has revision 2.
                 revisions = cluster.state.events(self._key_range, max(2, self._next_revision))
             except EtcdError:
+                # The requested revision has been compacted.
                 self.terminate({"canceled": True})
                 return
             self._next_revision = max(self._next_revision, cluster.state.revision + 1)

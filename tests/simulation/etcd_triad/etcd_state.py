@@ -68,6 +68,7 @@ class FakeEtcdState:
         if first_revision < self.compacted:
             raise EtcdError(*COMPACTED)
         is_in_range = _key_predicate(key_range)
+        # The log starts at revision 2, which is etcd's first write.
         revisions = [
             [event for key, event in events if is_in_range(key)]
             for events, _ in self.log[first_revision - 2 :]
@@ -121,11 +122,15 @@ class FakeEtcdState:
         revision = int(request.get("revision", 0))
         pairs = self.pairs
         if revision > self.revision:
+            # 11 is the gRPC status OUT_OF_RANGE.
             raise EtcdError("mvcc: required revision is a future revision", 11)
         if 0 < revision < self.compacted:
             raise EtcdError(*COMPACTED)
         if revision:
+            # Revision 1 is the empty store. The log has (events, pairs) for each later one.
             pairs = self.log[revision - 2][1] if revision > 1 else {}
+
+        # Like etcd's JSON gateway, omit fields that are zero or empty.
         keys = _matching_keys(request, pairs)
         response = {"count": str(len(keys))} if keys else {}
         if keys and not request.get("count_only"):
@@ -164,17 +169,22 @@ class FakeEtcdState:
         return self._run_transaction(request)
 
     def _run_transaction(self, request):
+        """Run the "success" operations if all comparisons hold, or else the "failure" ones."""
         succeeded = all(map(self._evaluate_comparison, request.get("compare", ())))
         operations = request.get("success" if succeeded else "failure", ())
+
+        # Check the leases first, so that an error changes nothing. 5 is gRPC's NOT_FOUND.
         for operation in operations:
             lease = operation.get("request_put", {}).get("lease")
             if lease and lease not in self.leases:
                 raise EtcdError("requested lease not found", 5)
+
         responses = []
         for operation in operations:
             for kind, body in operation.items():
                 response_key, handler = _OPERATIONS[kind]
                 responses.append({response_key: handler(self, body)})
+        # Like etcd's JSON gateway, omit "succeeded" if it is false.
         return (
             {"responses": responses, "succeeded": True} if succeeded else {"responses": responses}
         )

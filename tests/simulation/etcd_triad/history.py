@@ -106,12 +106,15 @@ class EtcdTriadSimulation(BaseTriadSimulation):
     fault_phase_s = FAULT_PHASE_S
 
     def __init__(self, seed, profile, directory, *, keep_trace, subset):
+        """Create etcd, three stopped servers and the clients, and attach the invariant checker."""
         super().__init__(seed, profile, keep_trace=keep_trace, subset=subset)
         world = self.world
         rng = self.rng
         self.ttl_s = profile.ttl_s
+        # Encoding messages is slow, so only one run in ten does it.
         self.use_codecs = rng.random() < 0.1
         self.primary_is_master = rng.random() < 0.6
+
         self.etcd = FakeEtcdCluster(world)
         self.snapshots = []
         self.nodes = tuple(
@@ -131,13 +134,16 @@ class EtcdTriadSimulation(BaseTriadSimulation):
             SimulatedClient(number, world, self.nodes, self.servername, self._random_clock())
             for number in range(profile.clients)
         ]
+
         max_ttl_s = max(self.ttl_s, profile.max_extended_ttl_s)
+        # Lease loss is tolerated for this long after a fault. A negative time allows none.
         recovery_s = -1.0 if profile.forbids_lease_loss else MIN_SETTLE_S + max_ttl_s
         self.checks = EtcdInvariantChecker(
             world, profile.seats, self.nodes, self.clients, max_ttl_s, recovery_s
         )
         self.checks.seats_shared_by_user = profile.clients_per_user > 1
         self.etcd.on_write = partial(self.checks.on_write, self.etcd)
+
         for server in self.nodes:
             server.peers = self.nodes
             server.skew_s = rng.uniform(-1, 1) * profile.skew_s
@@ -214,13 +220,14 @@ class EtcdTriadSimulation(BaseTriadSimulation):
     def _has_settled(self):
         """Return whether there are two standbys and a master that has served for a full TTL.
 
-        By then, a killed client has lost its seats and its queue position. A position outlasts a
-        failover, which the short TTL of these histories does not.
+        By then, the seats and queue positions of killed clients have expired.
         """
         states = [server.inspect(server.node.state) for server in self.nodes if server.node]
         if sorted(states) != ["master", "standby", "standby"]:
             return False
+
         master = next(server for server in self.nodes if server.may_serve)
+        # A queue position must outlast a failover, so its TTL can exceed the configured one.
         max_ttl_s = max([self.ttl_s, *(seat.grant.ttl_s for seat in master.table.held_checkouts())])
         return self.world.now > self.checks.term_began_at + 1.05 * max_ttl_s
 

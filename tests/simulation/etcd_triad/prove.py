@@ -34,8 +34,9 @@ BATCH_SIZE = 20
 
 
 def run_batch(batch):
-    """Return the outcomes of these profiles and seeds, and the CPU seconds that they took."""
+    """Run a simulation per (profile, seed) pair. Return the outcomes and the CPU seconds used."""
     started_at = time.process_time()
+    # For speed, collect garbage only once per batch, and skip the objects that already exist.
     gc.freeze()
     gc.disable()
     with unfrozen_dataclasses():

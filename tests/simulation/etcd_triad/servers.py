@@ -51,31 +51,40 @@ class SimulatedPalserver:
     disk = SimpleNamespace(has_lost_records=False)
 
     def __init__(self, name, directory, etcd, machine_clock, *, ttl_s, use_codecs):
+        """Create the machine's settings and state directory, without starting its server."""
         self.name = name
         self.etcd = etcd
         self.world = etcd.world
         self.clock = machine_clock
         self.port = PORTS[name]
         self.use_codecs = use_codecs
-        urls = list(URLS)
-        first = list(PORTS).index(name)
+
+        # Each server lists the etcd member on its own machine first.
+        etcd_urls = list(URLS)
+        local_index = list(PORTS).index(name)
         self._settings = Settings(
             license=directory / name / "license.dat",
             state_dir=directory / name / "state",
             ttl=ttl_s,
             node=name,
-            etcd=",".join(urls[first:] + urls[:first]),
+            etcd=",".join(etcd_urls[local_index:] + etcd_urls[:local_index]),
         )
         self.state_dir = self._settings.state_dir
         self.state_dir.mkdir(parents=True)
+
+        # These are set once the server runs.
         self.node = None
         self.admin = None
         self.loop = None
         self._master = None
+
         self.license = None
         self.peers = ()
         self.skew_s = 0.0
+        # Callbacks for the invariant checker.
         self.after_step = self.on_term = lambda *_: None
+
+        # Checkouts that may have been served after their client stopped waiting.
         self.late_checkout_ids = set()
         self.connected_clients = set()
         self._open_requests = {}
@@ -193,11 +202,13 @@ class SimulatedPalserver:
         node = self.node
         self.node = None
         self.connected_clients.clear()
-        waiting = self._open_requests
+        open_requests = self._open_requests
         self._open_requests = {}
-        for request in waiting.values():
+        for request in open_requests.values():
             request.reply(RESET, b"")
-        # A closed loop sends nothing more, so this only closes the files.
+
+        # Closing this simulated loop cancels its tasks and blocks its requests to etcd. It can
+        # still run the task that closes the files, and the second close cleans up after that.
         loop.close()
         loop.start(_close_files(node))
         loop.close()
@@ -244,13 +255,17 @@ class SimulatedPalserver:
     # --- clients ---
 
     def receive_request(self, key, request, reply):
-        """Receive a client's request."""
+        """Pass a client's request to the node, which responds later through ``reply``.
+
+        ``key`` is the client's name and its request number.
+        """
         call = request.call if isinstance(request, UnencodedRequest) else decode_call(request)
         token = object()
         self._open_requests[token] = OpenRequest(key, reply)
         if isinstance(call.request, Checkout):
             self._checkout_ids[key] = call.request.id
         self.loop.run_callback(self._handle_call, token, call, key[0])
+        # The client may have disconnected while the request was in transit.
         if key in self._disconnected:
             self.on_disconnect(key)
 
@@ -264,7 +279,7 @@ class SimulatedPalserver:
             self.late_checkout_ids.add(self._checkout_ids[key])
 
     def _cancel_parked_request(self, key):
-        """Cancel a long poll, and record a checkout that it may be too late to cancel."""
+        """Cancel the long poll of a client that has disconnected."""
         if self.node is None:
             return
         parked = [
@@ -272,6 +287,8 @@ class SimulatedPalserver:
             for request in self._open_requests.values()
             if request.key == key and request.future in self.node._long_poll_futures.values()
         ]
+        # Unless the checkout is still waiting on a standby, it may be granted anyway. Record that,
+        # so that the checker does not blame the client for the abandoned seat.
         if key in self._checkout_ids and (self.node.master or not parked):
             self.late_checkout_ids.add(self._checkout_ids[key])
         for future in parked:
@@ -283,8 +300,11 @@ class SimulatedPalserver:
             if client not in self.connected_clients:
                 self.connected_clients.add(client)
                 self.node.record_contact(call, [])
+            # A previous master that needs proof of being reachable disables keep-alive, so that the
+            # client's next request opens a new connection.
             if self.node.is_awaiting_contact():
                 self.connected_clients.discard(client)
+
             future = self.node.handle_call(call)
             self._open_requests[token].future = future
             future.add_done_callback(partial(self._send_response, token))

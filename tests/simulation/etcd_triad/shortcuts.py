@@ -19,22 +19,23 @@ _with_changes = SeatTableLineage.with_changes
 
 @contextmanager
 def apply_shortcuts():
-    """Skip alerts and client message encoding, and cache the parsing of etcd values."""
-    entries = {}
-    encoded = []
+    """Speed up the simulation: skip alerts and client message encoding, and cache etcd values."""
+    parsed_entries = {}
+    recent_encodings = []
 
     def cached_parse_entry(etcd, pair):
-        if id(pair) not in entries:
+        if id(pair) not in parsed_entries:
             # Keeping the pair alive prevents its id from being reused.
-            entries[id(pair)] = _parse_entry(etcd, pair), pair
-        return entries[id(pair)][0]
+            parsed_entries[id(pair)] = _parse_entry(etcd, pair), pair
+        return parsed_entries[id(pair)][0]
 
     def cached_encode(server_info):
-        for cached_info, value in encoded:
+        """Encode a server's info, reusing any of the last six results."""
+        for cached_info, value in recent_encodings:
             if cached_info == server_info:
                 return value
-        encoded[:] = [(server_info, _encode(server_info)), *encoded[:5]]
-        return encoded[0][1]
+        recent_encodings[:] = [(server_info, _encode(server_info)), *recent_encodings[:5]]
+        return recent_encodings[0][1]
 
     read_lineage = lru_cache(maxsize=8)(
         lambda write_id, meta: _with_changes(
@@ -43,6 +44,7 @@ def apply_shortcuts():
     )
 
     def cached_with_changes(lineage, rows):
+        """Update a table's write history. If both of its rows change, the result is cacheable."""
         write_id = rows.get(LAST_WRITE_KEY)
         meta = rows.get(META_KEY)
         return read_lineage(write_id, meta) if write_id and meta else _with_changes(lineage, rows)

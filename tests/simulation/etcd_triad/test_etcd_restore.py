@@ -12,7 +12,11 @@ pytestmark = pytest.mark.long
 
 
 def test_interrupted_repair_does_not_revive_returned_seat():
-    """The restored snapshot still has the borrowed seat, which could stay in use for weeks."""
+    """etcd is restored from a snapshot that still has a borrowed seat that was since returned.
+
+    The servers repair etcd from their newer local copies. Even if that is interrupted, the seat
+    must stay free, or it could be blocked for weeks.
+    """
     with create_history(seed=1, profile=PROFILES["one fault"]) as history:
         world = history.world
         etcd = history.etcd
@@ -20,6 +24,7 @@ def test_interrupted_repair_does_not_revive_returned_seat():
         for server in history.nodes:
             server.start()
         world.run_until(5)
+
         seat_id = client.borrow(FEATURE, for_s=3600, timeout_s=5.0, on_done=lambda *_: None)
         world.run_until(7)
         snapshot = etcd.state.snapshot()
@@ -29,6 +34,7 @@ def test_interrupted_repair_does_not_revive_returned_seat():
         world.run_until(9)
 
         def drop_first_repair_response(sender, events):
+            # The repair rewrites the table's metadata. Drop that server's write responses for 4 s.
             if any(key.endswith(b"table/meta") for key, _ in events) and not interrupted_servers:
                 interrupted_servers.append(sender)
                 etcd.lost_responses.add(sender)
@@ -38,6 +44,7 @@ def test_interrupted_repair_does_not_revive_returned_seat():
         etcd.on_write = drop_first_repair_response
         restore_etcd(history, snapshot)
         world.run_until(35)
+
         (master,) = [server for server in history.nodes if server.may_serve]
         assert interrupted_servers
         assert not master.table.first_seat(seat_id)

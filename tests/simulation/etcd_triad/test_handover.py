@@ -132,7 +132,7 @@ class FirewalledTriad:
     def launch_repeatedly(self, client, interval_s=1.0):
         """Imitate a machine on which a short job starts over and over, with new connections."""
 
-        def finish(lease_id, _error):
+        def check_in_and_relaunch(lease_id, _error):
             client.checkin(lease_id)
             self.world.after(interval_s, launch)
 
@@ -140,7 +140,11 @@ class FirewalledTriad:
             for server in self.history.nodes:
                 server.connected_clients.discard(client.name)
             client.checkout(
-                FEATURE, count=1, timeout_s=DEFAULT_TIMEOUT_S, wait_s=0.0, on_done=finish
+                FEATURE,
+                count=1,
+                timeout_s=DEFAULT_TIMEOUT_S,
+                wait_s=0.0,
+                on_done=check_in_and_relaunch,
             )
 
         launch()
@@ -163,16 +167,18 @@ class FirewalledTriad:
 
 @pytest.fixture
 def make_triad():
+    """A factory for running triads whose servers can be blocked for individual clients."""
     with ExitStack() as stack:
 
-        def make(*, primary_is_master):
+        def start_triad(*, primary_is_master):
+            # `running_triad` always uses the profile of this name, so substitute this module's.
             stack.enter_context(patch.dict(PROFILES, {"one fault": PROFILE}))
             history = stack.enter_context(
                 triad_control.running_triad(primary_is_master=primary_is_master)
             )
             return FirewalledTriad(history)
 
-        yield make
+        yield start_triad
 
 
 @pytest.fixture
@@ -184,11 +190,15 @@ def triad(make_triad):
 
 
 def test_checkout_succeeds_within_default_timeout_when_master_is_blocked(triad):
+    """A firewall blocks all clients from the master, which must hand over to the secondary."""
     holder = triad.add_client()
     newcomer = triad.add_client()
     assert triad.checkout(holder)
+
     triad.block(triad.primary, holder, newcomer)
     assert triad.checkout(newcomer)
+
+    # Wait longer than the 120-second TTL. The existing lease must survive the handover.
     triad.advance(130)
     assert triad.new_masters == ["secondary"]
     assert holder.valid_seats() == 1
@@ -366,7 +376,11 @@ def test_round_robin_load_balancer_causes_no_election(triad):
 
 
 def test_stale_load_balancer_after_failback_causes_no_election(triad):
-    """A 0.8.0 client with one DNS name for all servers also keeps using the previous master."""
+    """The primary becomes master again, but a load balancer still forwards to the secondary.
+
+    The failed checkout must not make the primary hand over as if it were unreachable. A 0.8.0
+    client with one DNS name for all servers behaves like this balancer.
+    """
     triad.primary.stop()
     backend = triad.secondary
     client = triad.add_client_behind(LoadBalancer(lambda: backend))
@@ -376,13 +390,18 @@ def test_stale_load_balancer_after_failback_causes_no_election(triad):
     triad_control.start_server(triad.primary)
     triad_control.run_until(triad.world, lambda: triad.primary.may_serve)
     assert not triad.checkout(client)
+
     backend = triad.primary
     assert triad.checkout(client)
+    # The only elections were the failover and the failback.
     assert triad.new_masters == ["secondary", "primary"]
 
 
 def test_connection_backlog_causes_no_election(triad):
-    """When thousands of TLS clients connect, most wait at the standby until it is their turn."""
+    """A master that is slow to accept connections must not be mistaken for an unreachable one.
+
+    This happens when thousands of TLS clients connect. Here, it accepts two clients per second.
+    """
     clients = [triad.add_client() for _ in range(16)]
     for position, client in enumerate(clients):
         accept_at = triad.world.now + position / 2
@@ -390,6 +409,8 @@ def test_connection_backlog_causes_no_election(triad):
         client.checkout(
             FEATURE, count=1, timeout_s=DEFAULT_TIMEOUT_S, wait_s=0.0, on_done=lambda *_: None
         )
+
+    # The waiting clients turn to the secondary, which reports that they cannot reach the master.
     triad.advance(QUIET_PERIOD_S + 2)
     assert triad.secondary.node.store.handover.stranded_clients
 

@@ -144,8 +144,12 @@ def test_checkouts_count_once_after_history_db_is_moved_away(triad):
 
 
 def test_report_from_backup_matches_report_from_original_history(triad, monkeypatch):
-    """An existing history is backed up in several parts per day, up to the retention limit."""
+    """Usage reports must not change when a server's disk is lost and its etcd backup is used."""
+    # Force the backup to split a day's rows into several parts.
     monkeypatch.setattr(backup, "ROWS_PER_PART", 2)
+
+    # Give the tertiary 419 days of usage with arbitrary counters. The empty user is the total, and
+    # the most recent days also have two named users.
     days = [
         (local_day(START_WALL_S) - timedelta(days=days_ago)).isoformat()
         for days_ago in range(1, 420)
@@ -162,6 +166,8 @@ def test_report_from_backup_matches_report_from_original_history(triad, monkeypa
     triad.advance(12)
     # Older days are past the retention limit.
     assert len(set(triad.backed_up_days())) == 401
+
+    # Compare the reports for a long and a short (since, until) period.
     periods = [(days[398], ""), (days[6], days[2])]
     originals = [triad.report(triad.secondary, *period) for period in periods]
     triad.tertiary.lose_disk()
@@ -171,18 +177,21 @@ def test_report_from_backup_matches_report_from_original_history(triad, monkeypa
 
 
 def test_report_names_lost_server_whose_history_has_no_backup(triad):
-    """Deleting the backup keys imitates a 0.2 server, which makes no backup."""
+    """A usage report must say which server's data is missing, instead of silently omitting it."""
     triad.record_checkouts(2)
     triad.primary.lose_disk()
     triad.advance(1)
+    # Delete the backup from etcd, to imitate a 0.2 server, which makes none.
     for key in [key for key in triad.etcd.state.pairs if b"/history/" in key]:
         del triad.etcd.state.pairs[key]
     triad.advance(8)
     message = "The history of 27001@127.0.0.1 is missing. It did not respond."
     assert triad.checkout_total_and_gaps(triad.tertiary) == (0, [message])
 
+    # After a restart with an empty disk, the gap has an end date ("20" starts its year).
     triad.primary.start()
     triad.advance(3)
     (gap,) = triad.report(triad.tertiary).missing
     assert gap.startswith("The history of 27001@127.0.0.1 is missing up to 20")
+    # A report for a later period has no gap.
     assert triad.report(triad.tertiary, since="2999-01-01").missing == []

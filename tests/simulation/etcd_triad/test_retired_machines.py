@@ -104,7 +104,10 @@ class MachineReplacementScenario(dict):
         return any(self[name].may_serve for name in names)
 
     def borrow_seats(self, names, attempts=SEATS + 1):
-        """Try to borrow seats from each of these machines, and count the grants."""
+        """Send ``attempts`` borrow requests to each machine, and return the number of grants.
+
+        ``names`` has one letter per machine. By default, the requests exhaust the pool.
+        """
         replies = []
         for server in map(self.get, names * attempts):
             holder = {"user": f"user{next(self._ids)}", "host": "pc"}
@@ -219,9 +222,14 @@ def move_single_server(site):
 def test_production_keeps_serving_when_retired_machines_restart(
     site, migrate, production, retired, both_serve
 ):
-    """``migrate`` borrows one seat, and moves the site to the ``production`` machines."""
+    """``migrate`` borrows one seat, and moves the site to the ``production`` machines.
+
+    The ``retired`` machines are then started by mistake. ``both_serve`` marks the migrations in
+    which they grant seats too, so that production must warn about it.
+    """
     migrate(site)
     site.wait_until(lambda: site.has_master(production))
+
     site.start(retired)
     for _ in range(int(RESTART_GRACE_S) + 3):
         assert site.has_master(production)
@@ -232,27 +240,39 @@ def test_production_keeps_serving_when_retired_machines_restart(
     site.start(production)
     site.wait_until(lambda: site.has_master(production))
     assert site.borrow_seats(production) == SEATS - 2
+
+    # Retired machines that do serve only know of the first borrowed seat.
     assert site.borrow_seats(retired) == (SEATS - 1 if both_serve else 0)
     assert (
         any(SPLIT_BRAIN_WARNING in warning for warning in get_warnings(site[production[0]]))
         is both_serve
     )
+    # No production server reports that it is suspended in favor of another.
     assert not any("gives_way_to" in get_status(site[name]) for name in production)
 
 
 def test_member_with_old_single_license_waits_until_triad_stops(site):
-    """Machine a grows into the triad a, b, c, and is then restarted with its original license."""
+    """Machine a grows into the triad a, b, c, and is then restarted with its original license.
+
+    It must grant nothing while b and c serve the same seats, and take over once they stop.
+    """
     site.start_with_one_borrowed_seat("a")
+    # The protection must also work when the triad is formed a second time.
     for _ in range(2):
         site.start("abc", licensed="abc")
         site.wait_until(lambda: site.has_master("abc"))
         advance(site.history, 1)
+
+        # A second restart of the machine must not bypass it.
         for _ in range(2):
             site.start("a", licensed="a")
             site.wait_until(lambda: site.has_master("b"))
             assert site.borrow_seats("a") == 0
+
         site.stop("bc")
         site.wait_until(lambda: site.has_master("a"))
+
+    # The seat that was borrowed at the start is still counted.
     assert site.borrow_seats("a") == SEATS - 1
 
 
@@ -277,15 +297,19 @@ def test_reread_into_another_triad_suspends_server_while_old_one_serves(site):
 
 @pytest.mark.parametrize("has_new_term", [True, False])
 def test_upgraded_triad_ignores_replaced_machine(site, has_new_term):
-    """Deleting waits.json and served.json imitates an upgrade of machines a, b and d from 0.5.0.
+    """Machine d has replaced c, which now serves alone. The upgraded triad must still serve.
 
-    That release records new SERVER lines only in the seat table, at the next election.
+    Release 0.5.0 records such a replacement only in the seat table, at the next election.
     """
     replace_member_and_reuse_standalone(site)
     if has_new_term:
+        # Restart the master to force that election.
         site.start("a")
+
+    # Upgrade all machines together, or else one by one with the master last.
     for names in ["abd"] if has_new_term else "dba":
         site.stop(names)
+        # Imitate the state directory of 0.5.0, which has neither file.
         for name in names:
             (site[name].state_dir / "waits.json").unlink(missing_ok=True)
             (site[name].state_dir / "served.json").unlink(missing_ok=True)
@@ -296,6 +320,7 @@ def test_upgraded_triad_ignores_replaced_machine(site, has_new_term):
                 == ["master", "standby", "standby"]
             )
         )
+
     # One seat was borrowed during set-up.
     assert site.borrow_seats("abd") == SEATS - 1
 

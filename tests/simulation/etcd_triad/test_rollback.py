@@ -61,6 +61,10 @@ def checkout_error(history, client, timeout_s=2.0):
 # After one failover, the reverted triad elects another master in the very term that clients know.
 @pytest.mark.parametrize("failovers", [1, 3])
 def test_leases_recover_after_all_three_disks_are_reverted(history, tmp_path, failovers):
+    """All servers are restored from snapshots that predate some failovers and one of two leases.
+
+    A client that has seen a later term rejects the master at first, but must recover automatically.
+    """
     pre_snapshot_client, post_snapshot_client, *_ = history.clients
     assert checkout_error(history, pre_snapshot_client) is None
     snapshot = history.etcd.state.snapshot()
@@ -71,6 +75,7 @@ def test_leases_recover_after_all_three_disks_are_reverted(history, tmp_path, fa
     assert checkout_error(history, post_snapshot_client) is None
     assert not history.checks.violations
 
+    # Revert the servers' disks and etcd.
     for server in history.nodes:
         server.lose_disk()
         shutil.copytree(tmp_path / server.name, server.state_dir, dirs_exist_ok=True)
@@ -78,18 +83,23 @@ def test_leases_recover_after_all_three_disks_are_reverted(history, tmp_path, fa
     for server in history.nodes:
         start_server(server)
     master = find_master(history)
+
+    # At first, a checkout fails with an error that names the real cause.
     error = checkout_error(history, post_snapshot_client)
     assert "rollback" in error.message
     assert "firewall" not in error.advice
 
+    # Soon, both clients hold their seats again.
     advance(history, 25)
     assert pre_snapshot_client.valid_seats() == 1
     assert post_snapshot_client.valid_seats() == 1
     assert master.node.seats_in_use(FEATURE) == 2
-    # Clients only have to accept a lower term if the rollback undid several failovers.
+    # The checker records "false rollback" whenever a client accepts a lower term. That is only
+    # necessary if the rollback undid several failovers.
     violated = {violation.checker for violation in history.checks.violations}
     assert ("false rollback" in violated) == (failovers > 1)
 
+    # Failover still works afterward.
     fail_over(history)
     assert checkout_error(history, post_snapshot_client) is None
 

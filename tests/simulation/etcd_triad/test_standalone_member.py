@@ -68,6 +68,10 @@ def any_became_master(servers):
 
 @pytest.mark.parametrize("index", [1, *(pytest.param(n, marks=pytest.mark.long) for n in (0, 2))])
 def test_triad_waits_for_standalone_member_and_keeps_its_borrowed_seat(index):
+    """One member serves alone and lends a seat. The other two must not elect a second master.
+
+    Once it rejoins, the triad must count the borrowed seat.
+    """
     with running_triad() as history:
         standalone, peers = split_off_standalone(history, index)
         holder = {"user": "ann", "host": "pc"}
@@ -77,15 +81,18 @@ def test_triad_waits_for_standalone_member_and_keeps_its_borrowed_seat(index):
         standalone.loop.run_callback(
             lambda: standalone.node.handle_call(ClientCall(request=borrow_request))
         )
+
         for server in peers:
             server.start()
         advance(history, 2 * RESTART_GRACE_S)
         assert not any_became_master(peers)
 
+        # Both peers explain the suspension to administrators and clients, and name the member.
         for server in peers:
             assert [SUSPENDED_WARNING in warning for warning in get_warnings(server)] == [True]
             assert SUSPENDED_WARNING in server.inspect(server.node._master_hint).cause
             assert get_status(server)["gives_way_to"] == [standalone.node.name]
+
         # The standalone server rejoins the triad.
         standalone.crash()
         standalone.install_license(peers[0].license)
@@ -157,10 +164,10 @@ def test_master_regaining_quorum_probes_for_standalone_member_first(monkeypatch)
         assert [get_status(server)["state"] for server in (master, tertiary)] == ["electing"] * 2
 
 
-def test_serving_master_only_warns_about_standalone_member():
-    """The triad is only suspended at its next election.
+def test_standalone_member_suspends_serving_triad_only_at_next_election():
+    """A member is wiped and restarted as a single server. The current master only warns.
 
-    It then reports the standalone server's cluster ID, so that clients go there.
+    Once suspended, the triad reports the standalone server's cluster ID, so that clients go there.
     """
     with running_triad() as history:
         master, standalone, tertiary = history.nodes
@@ -179,9 +186,11 @@ def test_serving_master_only_warns_about_standalone_member():
         assert ["so seats are granted twice" in warning for warning in get_warnings(master)] == [
             True
         ]
+        # The triad still accepts a license reread, and does not report a suspension.
         assert assess_reread(history, tertiary).blocked_reason == ""
         assert "gives_way_to" not in get_status(master)
 
+        # Restarting the tertiary breaks the quorum, and forces an election.
         tertiary.stop()
         advance(history, 1)
         tertiary.start()
@@ -200,6 +209,10 @@ def test_failover_does_not_wait_for_probe_of_stopped_master():
 
 
 def test_suspended_member_is_reported_as_not_serving_instead_of_down():
+    """A member that restarts with a single-server license suspends itself, to avoid split-brain.
+
+    Its peers must report that cause, and call it down only once its process has exited.
+    """
     with running_triad() as history:
         primary, secondary, suspended = history.nodes
         start_with_single_server_license(history, suspended)
@@ -207,6 +220,7 @@ def test_suspended_member_is_reported_as_not_serving_instead_of_down():
         for server in primary, secondary:
             [warning] = get_warnings(server)
             assert warning.startswith(f"{suspended.node.name} {NOT_SERVING_WARNING}")
+
         # The event that is logged after a restart gives the same reason.
         primary.stop()
         advance(history, 1)
@@ -224,9 +238,12 @@ def test_suspended_member_is_reported_as_not_serving_instead_of_down():
 
 
 def test_restarted_peers_never_report_standalone_member_as_down():
+    """A member that serves alone is missing from etcd, which must not be mistaken for a crash."""
     with running_triad() as history:
         standalone, peers = split_off_standalone(history, index=1)
         advance(history, 15)
+
+        # Collect the alerts after every read of etcd, to catch even a brief false one.
         alert_texts = set()
         for server in peers:
             server.start()
@@ -235,6 +252,8 @@ def test_restarted_peers_never_report_standalone_member_as_down():
                 alert.text for alert in store.view().alerts
             )
         advance(history, 5)
+
+        # The only alert about that member says that it suspends the triad.
         assert [
             SUSPENDED_WARNING in text
             for text in alert_texts
@@ -243,7 +262,11 @@ def test_restarted_peers_never_report_standalone_member_as_down():
 
 
 def test_check_reports_suspension_unless_license_drops_standalone_member(monkeypatch):
-    """A server that the new license replaces is probed as a previous server instead."""
+    """``palserver check`` reports a blocking problem while a member serves alone.
+
+    A license that replaces the member resolves it. The member is then probed as a previous server,
+    which is stubbed here to find nothing.
+    """
     monkeypatch.setattr(
         "palserver.config.split_brain.status_probe.probe_servers", AsyncMock(return_value=[])
     )
@@ -256,6 +279,7 @@ def test_check_reports_suspension_unless_license_drops_standalone_member(monkeyp
             SUSPENDED_WARNING in assess_reread(history, peer).blocked_reason for peer in peers
         ] == [True, True]
 
+        # Changing the port makes the member's SERVER line name another server.
         peers[0].install_license(peers[0].license.replace(str(standalone.port), "27009"))
         assert assess_reread(history, peers[0]).blocked_reason == ""
 

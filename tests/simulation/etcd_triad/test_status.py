@@ -27,11 +27,13 @@ def test_stopped_etcd_member_causes_warning_and_ends_standby_state(index):
     with running_triad() as history:
         server = history.nodes[index]
         history.etcd.stop(MEMBERS[index])
+        # A brief outage causes no warning.
         advance(history, 1.5)
         assert readiness.MEMBER_NOT_VOTING_WARNING not in get_warnings(server)
 
         advance(history, 6)
-        # Without the master's member, neither of the other two machines may be stopped.
+        # A standby is not ready if its own etcd member is down. If the master's (index 0) is down,
+        # neither standby is ready, because stopping either machine would break etcd's quorum.
         expected = [
             "master",
             *("starting" if index in {0, standby} else "standby" for standby in (1, 2)),
@@ -39,6 +41,7 @@ def test_stopped_etcd_member_causes_warning_and_ends_standby_state(index):
         assert server_states(history) == expected
         assert get_status(server)["master"] == "primary"
         assert get_status(server)["quorum"] is True
+        # Only the server on the affected machine warns.
         assert [
             server
             for server in history.nodes
@@ -52,27 +55,36 @@ def test_stopped_etcd_member_causes_warning_and_ends_standby_state(index):
 
 
 def test_quorum_loss_is_not_reported_as_local_member_failure():
+    """Each machine runs an etcd member. No server may blame its own for a cluster-wide outage."""
     with running_triad() as history:
+        # Only the secondary's member keeps running.
         history.etcd.stop(MEMBERS[0])
         history.etcd.stop(MEMBERS[2])
         advance(history, 12)
         secondary = history.nodes[1]
         assert "etcd has no quorum" in get_warnings(secondary)[0]
         assert readiness.MEMBER_NOT_VOTING_WARNING not in get_warnings(secondary)
+
+        # The quorum returns. The tertiary's member is still down, but the outage must not count
+        # toward the delay before that warning.
         history.etcd.heal(MEMBERS[0])
         run_until(history.world, lambda: server_states(history)[2] == "starting")
         assert readiness.MEMBER_NOT_VOTING_WARNING not in get_warnings(history.nodes[2])
 
 
 def test_primary_fails_back_only_when_its_etcd_member_votes():
+    """The preferred master must not take its role back while its machine's etcd member is down."""
     with running_triad(primary_is_master=True) as history:
         primary = history.nodes[0]
         primary.crash()
         history.etcd.stop(MEMBERS[0])
         run_until(history.world, lambda: server_states(history) == ["master", "standby"])
+
         start_server(primary)
         advance(history, 5)
+        # "starting" means that the primary runs, but is not ready for a failover.
         assert server_states(history) == ["starting", "master", "standby"]
+
         history.etcd.heal(MEMBERS[0])
         run_until(history.world, lambda: server_states(history) == HEALTHY_STATES)
 
@@ -89,33 +101,43 @@ def test_only_secondary_needs_seat_table_to_be_standby():
 
 
 def test_lagging_secondary_is_not_standby_until_it_catches_up():
+    """A server whose seat table is outdated reports "starting", as it cannot take over yet."""
     with running_triad() as history:
         primary, secondary, _ = history.nodes
         store = secondary.node.store
+
+        # Stop the secondary's replication, so that it misses a checkout.
         ensure_running = store._table_watch.ensure_running
         store._table_watch.ensure_running = lambda: None
         secondary.loop.start(store._table_watch.stop())
         advance(history, 0.1)
         assert checkout_status(history, primary) == 201
 
+        # A brief lag is tolerated.
         advance(history, 2)
         assert server_states(history) == HEALTHY_STATES
 
         advance(history, 3)
         assert server_states(history)[1] == "starting"
         assert get_warnings(secondary) == [readiness.REPLICA_LAG_WARNING]
+
+        # Let replication resume.
         store._table_watch.ensure_running = ensure_running
         run_until(history.world, lambda: server_states(history) == HEALTHY_STATES)
 
 
 def test_secondary_is_not_standby_if_its_license_omits_tertiary():
+    """Such a secondary could not form a quorum with the tertiary, so it reports "starting"."""
     with running_triad() as history:
         _, secondary, tertiary = history.nodes
         secondary.crash()
+        # Changing the port makes the tertiary's SERVER line name another server.
         secondary.install_license(secondary.license.replace(str(tertiary.port), "27009"))
         start_server(secondary)
+        # Disable the secondary's status probes of its peers.
         secondary.node.store.prober.server_lines = {}
         advance(history, 3)
+
         assert server_states(history) == ["master", "starting", "standby"]
         assert not secondary.inspect(secondary.node.store.view).is_ready
         assert readiness.LICENSE_MISMATCH_WARNING in get_warnings(secondary)
@@ -168,15 +190,21 @@ def checkout_status(history, server):
     ],
 )
 def test_license_expiry_follows_majority_clock(years_ahead, is_served):
-    """A clock 20 years ahead is past the expiry date. If no two agree, the master uses its own."""
+    """``years_ahead`` is the error of each server's clock, starting with the master's.
+
+    A clock 20 years ahead is past the expiry date. If no two agree, the master uses its own.
+    """
     with running_triad(expiry_date="31-dec-2035") as history:
         for server, years in zip(history.nodes, years_ahead, strict=True):
             server.skew_s = years * YEAR_S
         advance(history, 4)
+
         master = history.nodes[0]
         assert (checkout_status(history, master) == 201) is is_served
         assert master.inspect(master.node.health) == ("master" if is_served else "unlicensed")
         assert any("expired" in warning for warning in get_warnings(master)) is not is_served
+
+        # A master that uses its peers' time instead of its own says so in a warning.
         is_outvoted = years_ahead[0] != years_ahead[1] == years_ahead[2]
         assert (
             any("according to that time" in warning for warning in get_warnings(master))

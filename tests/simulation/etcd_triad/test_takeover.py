@@ -13,13 +13,17 @@ from tests.simulation.etcd_triad.triad_control import (
 @pytest.mark.parametrize("seed", range(1, 6))
 @pytest.mark.parametrize("is_renewed", [False, True], ids=["runs out", "is renewed just in time"])
 def test_standby_waits_for_master_whose_key_is_revoked_near_expiry(seed, is_renewed):
-    """The master is cut off from etcd when its key is revoked, so it serves until its deadline."""
+    """A master that is cut off from etcd serves until its deadline, even if its key is revoked.
+
+    The standby must not take over before then, or there would be two masters.
+    """
     with create_history(seed, PROFILES["one fault"]) as history:
         world = history.world
         primary, secondary, _ = history.nodes
         for server in history.nodes:
             server.start()
         world.run_until(5)
+
         primary_store = primary.node.store
         secondary_store = secondary.node.store
         links = {(primary.name, member) for member in MEMBERS}
@@ -27,12 +31,16 @@ def test_standby_waits_for_master_whose_key_is_revoked_near_expiry(seed, is_rene
         # Wait until the secondary sees that the master's etcd lease is in its last second.
         run_until(world, lambda: secondary_store.session._master_expiry.token)
         if is_renewed:
+            # The master renews just in time, while the secondary is frozen. The expiry that the
+            # secondary has observed is now too early.
             secondary.pause()
             heal()
             primary.loop.start(primary_store._poll())
             valid_until = primary_store._elector.lease_valid_until
             run_until(world, lambda: primary_store._elector.lease_valid_until > valid_until)
             history.cut_links(links)
+
+        # Revoking the leases deletes the master key.
         history.etcd.state.revoke_all_leases()
         secondary.resume()
         run_until(world, lambda: secondary.may_serve)
@@ -40,21 +48,29 @@ def test_standby_waits_for_master_whose_key_is_revoked_near_expiry(seed, is_rene
 
 
 def test_takeover_delay_restarts_after_term_that_successor_missed():
-    """The primary is frozen throughout the secondary's term, so it never sees that master key."""
+    """A successor must wait for the last master's lease, even if it never saw that master.
+
+    If it only finished its wait for an earlier master, two servers would serve together.
+    """
     with create_history(seed=1, profile=PROFILES["one fault"]) as history:
         world = history.world
         primary, secondary, _ = history.nodes
         for server in history.nodes:
             server.start()
         world.run_until(5)
+
+        # Delete the master key. The restarted primary starts to wait for the old term to expire.
         primary.crash()
         history.etcd.state.revoke_all_leases()
         primary.start()
         world.advance(1)
+
+        # While the primary is frozen, the secondary becomes master, and loses its key too.
         primary.pause()
         run_until(world, lambda: secondary.may_serve)
         secondary.pause()
         history.etcd.state.revoke_all_leases()
+
         primary.resume()
         run_until(world, lambda: primary.may_serve)
         assert not secondary.may_serve

@@ -87,6 +87,7 @@ def master_without_leases(term: int, denial: str = "") -> NodeBehavior:
     )
 
     def serve(behavior: NodeBehavior, request: PendingRequest, now: float) -> ScriptedResponse:
+        """Reject every lease in a renewal as unknown, and pass on all other requests."""
         assert base_master.serve is not None
         if request_kind(request) == "renewals":
             return ScriptedResponse(

@@ -73,6 +73,7 @@ class FakeTriadSimulation(BaseTriadSimulation):
         subset: HistorySubset = FULL_HISTORY,
         use_codecs: bool | None = None,
     ) -> None:
+        """Create three nodes and the clients from the seed, and attach the invariant checker."""
         super().__init__(seed, profile, keep_trace=keep_trace, subset=subset)
         world = self.world
         rng = self.rng
@@ -84,6 +85,7 @@ class FakeTriadSimulation(BaseTriadSimulation):
             random_use_codecs if use_codecs is None else use_codecs
         )
         fsync = rng.random() < 0.3 or profile.flush_s > 0
+
         self.nodes = tuple(self._new_node(role, fsync=fsync) for role in Role)
         for node in self.nodes:
             node.peers = {other.config.role: other for other in self.nodes}
@@ -93,6 +95,8 @@ class FakeTriadSimulation(BaseTriadSimulation):
             SimulatedClient(number, world, self.nodes, servername, self._random_clock())
             for number in range(profile.clients)
         ]
+
+        # Lease loss is tolerated for this long after a fault. A negative time allows none.
         recovery_s = (
             -1.0 if profile.forbids_lease_loss else 2 * failover_s(HEARTBEAT_S) + self.ttl_s
         )
@@ -246,14 +250,18 @@ class FakeTriadSimulation(BaseTriadSimulation):
         )
 
     def _copy_seats(self, randoms: tuple[float, ...]) -> Callable[[], None]:
-        """Copy one client's borrowed seats to another, which tampers with owner and expiry."""
+        """Copy one client's borrowed seats to another, which tampers with owner and expiry.
+
+        Return the fault's undo function, which does nothing.
+        """
         client = self._pick_client(randoms[0])
         others = [other for other in self.clients if other is not client]
         thief = others[int(randoms[1] * len(others))]
         for seat in client.borrowed.values():
             copy = seat
             if thief.signed_channel is not None and seat.answer:
-                # Without the key of the publisher this would succeed.
+                # Put the thief's identity into the stored server response. Only a client that
+                # verifies signatures can detect this, so the others do not attempt it.
                 edited_response = json.loads(seat.answer) | {"nonce": thief.owner.nonce(seat.id)}
                 copy = values.replace(copy, answer=json.dumps(edited_response))
             # An edited expiry alone invalidates a file, which would mask the other checks.

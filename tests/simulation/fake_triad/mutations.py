@@ -207,7 +207,8 @@ def _accept_old_terms() -> Iterator[None]:
     """Make followers acknowledge the appends and heartbeats of a deposed master."""
     original = Replica._on_append
 
-    def replacement(self: Replica, request: AppendRequest, now: float) -> Any:
+    def acknowledge_stale_append(self: Replica, request: AppendRequest, now: float) -> Any:
+        """Confirm an append from an earlier term, which a correct node would reject."""
         if request.term < self.ballot.term:
             return AppendResponse(
                 sender=self.role,
@@ -220,7 +221,7 @@ def _accept_old_terms() -> Iterator[None]:
         return original(self, request, now)
 
     with (
-        patch.object(Replica, "_on_append", replacement),
+        patch.object(Replica, "_on_append", acknowledge_stale_append),
         patch.object(Replica, "_on_heartbeat", _accepting_old_heartbeats(Replica._on_heartbeat)),
     ):
         yield
@@ -331,7 +332,8 @@ def _use_new_id_per_attempt() -> Iterator[None]:
     decode = protocol.decode
     numbers = iter(range(1, 10**9))
 
-    def encode_replacement(request: Any, parking: Any = None) -> Any:
+    def encode_with_new_id(request: Any, parking: Any = None) -> Any:
+        """Replace the last 12 hex digits of the ID in a checkout's URL."""
         http = encode(request, parking)
         return (
             replace(http, target=f"{http.target[:-12]}{next(numbers):012x}")
@@ -339,7 +341,8 @@ def _use_new_id_per_attempt() -> Iterator[None]:
             else http
         )
 
-    def decode_replacement(request: Any, response: Any) -> Any:
+    def decode_with_original_id(request: Any, response: Any) -> Any:
+        """Restore the ID in a grant, which has a "seq" field, so that the client accepts it."""
         checkout_id = getattr(request, "id", None)
         if checkout_id is None or b'"seq"' not in response.body:
             return decode(request, response)
@@ -348,10 +351,10 @@ def _use_new_id_per_attempt() -> Iterator[None]:
         return decode(request, replace(response, body=json.dumps(body).encode()))
 
     with (
-        patch.object(dispatch, "encode", encode_replacement),
-        patch.object(dispatch, "decode", decode_replacement),
-        patch.object(server_selection, "encode", encode_replacement),
-        patch.object(server_selection, "decode", decode_replacement),
+        patch.object(dispatch, "encode", encode_with_new_id),
+        patch.object(dispatch, "decode", decode_with_original_id),
+        patch.object(server_selection, "encode", encode_with_new_id),
+        patch.object(server_selection, "decode", decode_with_original_id),
     ):
         yield
 
@@ -536,7 +539,8 @@ def _omit_from_signature(**constants: Any) -> PatchFactory:
     """Return a patch that replaces parts of the signed payload with constants, on both sides."""
 
     @contextmanager
-    def apply() -> Iterator[None]:
+    def weaken_signatures() -> Iterator[None]:
+        """Make servers sign, and clients verify, a payload with some parts set to constants."""
         original = signatures.signed_payload
 
         def signed_payload(nonce: str, status: int, digest: str, body: bytes) -> bytes:
@@ -551,6 +555,7 @@ def _omit_from_signature(**constants: Any) -> PatchFactory:
         def sign(signer: Any, nonce: bytes, digest: bytes, reply: Any) -> Any:
             key = signer.key
             content = signed_payload(nonce.decode(), reply.status, digest.decode(), reply.body)
+            # The header's format is "license digest.public key.signature".
             value = f"{digest.decode()}.{key.public_key().public_bytes_raw().hex()}."
             header = (b"palclient-signature", f"{value}{key.sign(content).hex()}".encode())
             return replace(reply, headers=(*reply.headers, header))
@@ -561,7 +566,7 @@ def _omit_from_signature(**constants: Any) -> PatchFactory:
         ):
             yield
 
-    return apply
+    return weaken_signatures
 
 
 def _ignore_rejection(reason_part: str) -> PatchFactory:

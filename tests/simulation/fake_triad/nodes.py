@@ -91,7 +91,9 @@ class SimulatedDisk:
         elif not self.fsync:
             self.entries = [AppendRecords(records=effect.records, lineage=effect.lineage)]
             self.flushed = 0
-        # Borrowed seats are flushed even without fsync (B1).
+
+        # Borrowed seats are flushed even without fsync. `AdoptPieces` completes a table transfer,
+        # whose seats are in earlier entries.
         written = self.entries if isinstance(effect, AdoptPieces) else [effect]
         self.must_flush |= any(
             seats.has_borrowed_seat(getattr(entry, "records", ())) for entry in written
@@ -310,18 +312,22 @@ class SimulatedNodeProcess:
         self._close_connection(key)
 
     def _close_connection(self, key: RequestKey) -> None:
-        """Report a disconnect to the node, and record a checkout that it is too late to cancel."""
+        """Tell the node that the client of this request has disconnected."""
         tokens = [
             token for token, (request_key, _) in self._open_requests.items() if request_key == key
         ]
+
+        # A checkout that is not waiting in a long poll can no longer be cancelled. Record it, so
+        # that the checker does not blame the client for the abandoned seat.
         if (
             key in self._checkout_ids
             and self.node is not None
             and not any(token in self.node._long_polls.requests for token in tokens)
         ):
             self.late_checkout_ids.add(self._checkout_ids[key])
+
         for token in tokens:
-            # A crash during a step closes them all.
+            # The request is already gone if the node crashed in an earlier iteration.
             if self._open_requests.pop(token, None) is not None:
                 self.handle(ClientGone(token=token))
 
@@ -336,29 +342,33 @@ class SimulatedNodeProcess:
         self.handle(PeerCall(token=self._last_token, message=self._codec_round_trip(message)))
 
     def handle(self, event: Event, *, not_before: float = 0.0) -> None:
-        """Pass an event to the node and execute the effects in order.
+        """Pass an event to the node and execute its effects, or queue it if the node cannot run.
 
-        A timer never fires before the local instant it was set for, not even by a rounding error.
+        ``not_before`` is the earliest time that the node may see, so that rounding errors cannot
+        make a timer fire early.
         """
         if self.node is None:
             return
         if self.is_paused or self.is_blocked:
             self._inbox.append(event)
             return
+
         effects = self.node.handle(event, max(self.clock.to_local(self.world.now), not_before))
-        limit = self.crash_after_effects
+        effects_before_crash = self.crash_after_effects
         self.crash_after_effects = None
-        if limit is not None:
-            self._apply_effects(effects[:limit])
+        if effects_before_crash is not None:
+            self._apply_effects(effects[:effects_before_crash])
         elif not any(isinstance(effect, LOG_EFFECTS) for effect in effects):
             self._apply_effects(effects)
         elif self.flush_s:
+            # The step writes to a slow disk, so its responses must wait for the flush.
             self._begin_flush(effects)
         else:
             self._apply_effects(effects)
             self.disk.flush()
+
         self.after_step(self, effects)
-        if limit is not None:
+        if effects_before_crash is not None:
             self.crash()
         elif self.node is not None:
             self._set_timer()
@@ -370,7 +380,10 @@ class SimulatedNodeProcess:
                 handler(effect)
 
     def _begin_flush(self, effects: tuple[Effect, ...]) -> None:
-        """Write, and send the new records, as the product's driver does before a flush."""
+        """Start a slow disk flush, ordering the effects as the product's driver does.
+
+        Local writes and replication happen now. All other messages wait until the flush finishes.
+        """
         outbound = [effect for effect in effects if type(effect) in driver.OUTBOUND_EFFECTS]
         self._apply_effects(
             effect for effect in effects if type(effect) not in driver.OUTBOUND_EFFECTS

@@ -227,9 +227,9 @@ def find_over_issuing_seeds(profile: FakeTriadFaultProfile, seed: int) -> list[i
 
 
 def run_flexnet(pool: ProcessPoolExecutor, seed: int) -> dict[str, list[int]]:
-    """Compare a triad that does not replicate its table (E9) with one that does.
+    """Return the seeds that grant too many seats, with and without seat table replication.
 
-    Both use a profile that makes over-issue likely: a pool of one seat.
+    The mode without replication imitates FLEXnet. A pool of one seat makes over-issue likely.
     """
     seeds_per_mode = pool.map(
         find_over_issuing_seeds,

@@ -32,7 +32,7 @@ StepCallback = Callable[[SimulatedNodeProcess, tuple[Effect, ...]], None]
 
 
 def lost_checkout_response() -> tuple[str, ...]:
-    """Check that a checkout that is retried after a lost response holds only one seat (G3)."""
+    """Check that a checkout that is retried after a lost response holds only one seat."""
     history = ScriptedTriadSimulation()
     client = history.clients[0]
     primary = history.nodes[0]
@@ -44,7 +44,7 @@ def lost_checkout_response() -> tuple[str, ...]:
 
 
 def denial_is_final() -> tuple[str, ...]:
-    """Check that a client does not try the other nodes after the master denies it (G6)."""
+    """Check that a client does not try the other nodes after the master denies it."""
     history = ScriptedTriadSimulation()
     holder = history.clients[0]
     denied_client = history.clients[1]
@@ -104,9 +104,10 @@ def stale_master_grant() -> tuple[str, ...]:
 def _act_as_stale_master(node: object, *, term: int) -> None:
     """Make a node grant every request in the given term."""
 
-    def receive_request(
+    def grant_any_request(
         _key: object, request: object, reply: Callable[[int, bytes], object]
     ) -> None:
+        """Respond as the primary with a one-seat grant, without consulting the seat table."""
         body = json.loads(request.body or b"{}")  # type: ignore[attr-defined]
         node_fields = {
             "node": "27000@primary",
@@ -131,11 +132,11 @@ def _act_as_stale_master(node: object, *, term: int) -> None:
             ).encode(),
         )
 
-    node.receive_request = receive_request  # type: ignore[attr-defined]
+    node.receive_request = grant_any_request  # type: ignore[attr-defined]
 
 
 def grant_known_only_to_tertiary() -> tuple[str, ...]:
-    """Check that a grant replicated only to the tertiary survives the primary's crash (G2, E3)."""
+    """Check that a grant replicated only to the tertiary survives the primary's crash."""
     history = ScriptedTriadSimulation()
     primary = history.nodes[0]
     secondary = history.nodes[1]
@@ -153,7 +154,7 @@ def grant_known_only_to_tertiary() -> tuple[str, ...]:
 
 
 def slow_table_transfer() -> tuple[str, ...]:
-    """Check that an election succeeds if the table transfer outlasts the failover time (E3)."""
+    """Check that an election succeeds if the table transfer outlasts the failover time."""
     seats = 1_500
     history = ScriptedTriadSimulation(profile=FakeTriadFaultProfile(seats=seats, chunk_size=1))
     primary, secondary, tertiary = history.nodes
@@ -171,7 +172,7 @@ def slow_table_transfer() -> tuple[str, ...]:
 
 
 def unreplicated_grants() -> tuple[str, ...]:
-    """Check that a master that was partitioned drops its unreplicated grants on rejoining (E2).
+    """Check that a master that was partitioned drops its unreplicated grants on rejoining.
 
     It allocates seats to two clients. The first times out, and the next master gives that seat to
     the second, which must not end up with both.
@@ -226,23 +227,27 @@ def suspended_holder() -> tuple[str, ...]:
 
 
 def competing_candidates() -> tuple[str, ...]:
-    """Check that only one master is elected when two candidates compete for the same term (E1).
+    """Check that only one master is elected when two candidates compete for the same term.
 
     The primary and secondary cannot reach each other. The tertiary receives the second vote request
     before the first candidate has used its vote.
     """
     failures: set[str] = set()
+    # Vary the primary's restart delay, in tenths of a second, to provoke the race.
     for tenths in range(0, 8, 2):
         history = ScriptedTriadSimulation()
         primary = history.nodes[0]
         client = history.clients[0]
         history.world.network.cut_links |= {("primary", "secondary"), ("secondary", "primary")}
         history.world.advance(failover_s(HEARTBEAT_S))
+
         history.world.network.delay_s = (0.5, 0.5)
         history.checks.allow_lease_loss()
         history.world.advance(2)
         primary.crash()
         history.world.after(tenths / 10, primary.start)
+
+        # Send a checkout every second, so that a second master would be noticed.
         for number in range(8):
             history.world.after(
                 number,
@@ -261,7 +266,7 @@ def competing_candidates() -> tuple[str, ...]:
 
 
 def restarted_voter() -> tuple[str, ...]:
-    """Check that a restarted tertiary does not vote while the primary's master lease runs (E2).
+    """Check that a restarted tertiary does not vote while the primary's master lease runs.
 
     The secondary, which cannot reach the primary, would otherwise become a second master.
     """
@@ -282,7 +287,7 @@ def follower_loses_records() -> tuple[str, ...]:
 
 
 def second_restart_after_data_loss() -> tuple[str, ...]:
-    """Check that a node that lost records still knows this after a second restart (E2, E7)."""
+    """Check that a node that lost records still knows this after a second restart."""
 
     def restart_twice(tertiary: SimulatedNodeProcess) -> None:
         _restart_after_power_cut(tertiary)
@@ -294,7 +299,7 @@ def second_restart_after_data_loss() -> tuple[str, ...]:
 
 
 def delayed_append_after_data_loss() -> tuple[str, ...]:
-    """Check that a delayed append does not convince a node that its log is complete (E2).
+    """Check that a delayed append does not convince a node that its log is complete.
 
     The tertiary loses a grant in a power cut, and then receives an old message from the dead master
     that happens to continue its truncated log.
@@ -326,12 +331,12 @@ def delayed_append_after_data_loss() -> tuple[str, ...]:
 
 
 def follower_disk_wiped() -> tuple[str, ...]:
-    """Check that no valid lease is lost if the master dies and its follower is wiped (E2)."""
+    """Check that no valid lease is lost if the master dies and its follower is wiped."""
     return _lose_both_copies_of_grant(_restart_with_empty_disk)
 
 
 def rolling_disk_replacement() -> tuple[str, ...]:
-    """Check that borrowed seats survive the replacement of each node's disk in turn (B6)."""
+    """Check that borrowed seats survive the replacement of each node's disk in turn."""
     history = ScriptedTriadSimulation()
     history.checks.allow_lease_loss()
     client, other = history.clients[:2]
@@ -351,7 +356,7 @@ def rolling_disk_replacement() -> tuple[str, ...]:
 
 
 def crash_during_catch_up() -> tuple[str, ...]:
-    """Check that a node that crashes while catching up still treats its log as incomplete (E7)."""
+    """Check that a node that crashes while catching up still treats its log as incomplete."""
     return tuple(
         sorted(
             {
@@ -391,6 +396,7 @@ def _crash_during_catch_up(
     primary.crash()
     tertiary.start()
     history.world.advance(1.5 * history.ttl_s)
+    # The run only counts if the seat was granted and the planned crash caused a third start.
     return (
         failed_checks(history)
         if errors == [None] and tertiary.start_count == 3
@@ -399,14 +405,14 @@ def _crash_during_catch_up(
 
 
 def master_power_cut_during_flush() -> tuple[str, ...]:
-    """Check that a master does not confirm a grant before its own flush has finished (E7)."""
+    """Check that a master does not confirm a grant before its own flush has finished."""
     history = ScriptedTriadSimulation()
     primary, _, tertiary = history.nodes
     return _cut_power_during_flush(history, unpowered=primary, other=tertiary)
 
 
 def follower_power_cut_during_flush() -> tuple[str, ...]:
-    """Check that a follower does not acknowledge a grant before its flush has finished (E7)."""
+    """Check that a follower does not acknowledge a grant before its flush has finished."""
     history = ScriptedTriadSimulation()
     primary, _, tertiary = history.nodes
     return _cut_power_during_flush(history, unpowered=tertiary, other=primary)
@@ -443,7 +449,7 @@ def _cut_power_during_flush(
 
 
 def power_cut_during_catch_up() -> tuple[str, ...]:
-    """Check that a node only marks its log complete after flushing the master's table (E2, E7)."""
+    """Check that a node only marks its log complete after flushing the master's table."""
     return tuple(
         sorted(
             {
@@ -484,6 +490,7 @@ def _cut_power_during_catch_up(surviving_writes: int) -> tuple[str, ...]:
     tertiary.start()
     history.world.advance(1.5 * history.ttl_s)
 
+    # The run only counts if the seat was granted and the power cut caused a third start.
     ran_as_planned = errors == [None] and tertiary.start_count == 3
     return failed_checks(history) if ran_as_planned else ("liveness: no table arrived",)
 
@@ -519,8 +526,9 @@ def _lose_both_copies_of_grant(
 
 
 def restart_after_vote() -> tuple[str, ...]:
-    """Check that a node that restarts right after voting does not vote again in that term (E1)."""
+    """Check that a node that restarts right after voting does not vote again in that term."""
     failures: set[str] = set()
+    # Vary the delay between the candidates' starts, in tenths of a second, to provoke the race.
     for tenths in range(0, 10, 2):
         history = ScriptedTriadSimulation()
         primary, secondary, tertiary = history.nodes
@@ -528,6 +536,7 @@ def restart_after_vote() -> tuple[str, ...]:
         primary.crash()
         secondary.crash()
         history.world.advance(failover_s(HEARTBEAT_S))
+
         history.world.network.delay_s = (0.3, 0.3)
         primary.start()
         history.world.after(tenths / 10, secondary.start)
@@ -538,7 +547,7 @@ def restart_after_vote() -> tuple[str, ...]:
 
 
 def partial_acknowledgement() -> tuple[str, ...]:
-    """Check that the acknowledgement of one grant does not also confirm the next one (E4).
+    """Check that the acknowledgement of one grant does not also confirm the next one.
 
     The master is partitioned after it has sent only the first grant to its followers.
     """
@@ -559,6 +568,7 @@ def partial_acknowledgement() -> tuple[str, ...]:
     }
     history.checks.allow_lease_loss()
     history.world.advance(0.5)
+    # Only the first client may have received its grant.
     return (
         *(() if granted == [first.name] else (f"E4: {granted} got a grant",)),
         *failed_checks(history),
@@ -577,7 +587,7 @@ def _start_checkout(client: SimulatedClient, granted: list[str]) -> None:
 
 
 def delayed_heartbeat_responses() -> tuple[str, ...]:
-    """Check that delayed heartbeat responses do not extend a partitioned master's lease (E5)."""
+    """Check that delayed heartbeat responses do not extend a partitioned master's lease."""
     history = ScriptedTriadSimulation()
     failover_time_s = failover_s(HEARTBEAT_S)
     history.checks.allow_lease_loss()
@@ -595,7 +605,7 @@ def delayed_heartbeat_responses() -> tuple[str, ...]:
 
 
 def frozen_successor() -> tuple[str, ...]:
-    """Check that a successor frozen during a handover does not become a second master (E6)."""
+    """Check that a successor frozen during a handover does not become a second master."""
     history = ScriptedTriadSimulation()
     primary, secondary, _ = history.nodes
     primary.crash()
