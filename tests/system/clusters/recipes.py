@@ -38,7 +38,7 @@ def start_module(
     directory: Path,
     module: str,
     *arguments: str,
-    through: Sequence[str] = (),
+    command_prefix: Sequence[str] = (),
     **extra_env: str,
 ) -> PythonProcess:
     """Return a ``python -m module`` process that uses the triad and imports from ``directory``.
@@ -51,7 +51,7 @@ def start_module(
         **extra_env,
     }
     return PythonProcess(
-        module, *arguments, module=True, environment=environment, command_prefix=through
+        module, *arguments, module=True, environment=environment, command_prefix=command_prefix
     )
 
 

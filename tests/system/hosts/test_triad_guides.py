@@ -75,7 +75,7 @@ class HostCommandRunner:
             cwd=self.directory,
             env=clean_environment(self._environment),
             capture_output=True,
-            script=True,
+            text=True,
             timeout=COMMAND_TIMEOUT_S,
             check=False,
         )
