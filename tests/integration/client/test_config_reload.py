@@ -17,11 +17,10 @@ from palclient.cli.exec import ChildProcess
 from palclient.client.connection import config_loader
 from palclient.integrations.held_seats import SharedSeatPool
 from palclient.redirect import plan_redirect
-from tests.support.fixtures.license_sources import _private_home  # noqa: F401 - a fixture
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.processes.servers import HOST, ServerProcess
 
-pytestmark = [pytest.mark.real, pytest.mark.long]
+pytestmark = [pytest.mark.real, pytest.mark.long, pytest.mark.usefixtures("private_home")]
 # A renewal is overdue after 5 s, and the lease then has nearly 7 s left.
 TTL_S = 12
 

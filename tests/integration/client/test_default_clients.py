@@ -12,8 +12,9 @@ from fakeserver import FakeTriad
 from palclient.client import default_clients, shared_lease
 from palclient.client.sessions.pool import MAX_IDLE_SESSIONS
 from palclient.runtime import event_dispatch
-from tests.support.fixtures.license_sources import _private_home  # noqa: F401 - a fixture
 from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment, wait_until
+
+pytestmark = pytest.mark.usefixtures("private_home")
 
 CONFIG_COUNT = 40
 

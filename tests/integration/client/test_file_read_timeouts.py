@@ -18,8 +18,10 @@ from palclient.client import shared_lease
 from palclient.client.connection import config_loader
 from palclient.client.sources import selector
 from palclient.runtime import file_io, reusable_thread
-from tests.support.fixtures.user_settings import environ, write_ini_file  # noqa: F401 - a fixture
+from tests.support.fixtures.user_settings import write_ini_file
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
+
+pytestmark = pytest.mark.usefixtures("settings_environ")
 
 SHORT_TIMEOUT_S = 0.01
 
@@ -224,8 +226,8 @@ def test_hung_ini_does_not_block_event_loop(network_share):
     asyncio.run(main())
 
 
-def test_servername_environment_variable_bypasses_hung_ini(network_share, triad, environ):  # noqa: F811
-    environ["PALCLIENT_SERVERNAME"] = triad.servername
+def test_servername_environment_variable_bypasses_hung_ini(network_share, triad, settings_environ):
+    settings_environ["PALCLIENT_SERVERNAME"] = triad.servername
     network_share.hang()
     with Client() as client, client.checkout("F") as lease:
         assert lease.valid

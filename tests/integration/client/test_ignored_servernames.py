@@ -1,5 +1,4 @@
 """INI lines that were meant to select servers, but have no effect, are reported."""
-# ruff: noqa: F811 - fixtures
 
 import subprocess
 import sys
@@ -15,8 +14,10 @@ from palclient import (
     cli,
     find_servername,
 )
-from tests.support.fixtures.dialogs import environ, server, write_site_servername  # noqa: F401
+from tests.support.fixtures.dialogs import write_site_servername
 from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment
+
+pytestmark = pytest.mark.usefixtures("dialog_environ")
 
 THREE_SERVERNAME_LINES = "SERVERNAME=27000@lic1\nSERVERNAME=27000@lic2\nServerName = 27000@lic3\n"
 COMBINED_SERVERNAME_LINE = "SERVERNAME=27000@lic1,27000@lic2,27000@lic3"

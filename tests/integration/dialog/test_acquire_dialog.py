@@ -1,5 +1,4 @@
 """The dialog that ``acquire`` opens, driven without a window against a real server."""
-# ruff: noqa: F811 - fixtures
 
 import sys
 import threading
@@ -24,10 +23,7 @@ from palclient.dialog.controller.dialog_controller import (
     PageKind,
 )
 from palclient.issuing import Feature, PublisherKey
-from tests.support.fixtures.dialogs import (  # noqa: F401
-    environ,
-    open_dialog,
-    server,
+from tests.support.fixtures.dialogs import (
     start_signed_server,
     wait_for_lease,
     wait_for_page,
@@ -36,7 +32,7 @@ from tests.support.fixtures.dialogs import (  # noqa: F401
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.processes.servers import new_checkout_id
 
-pytestmark = [pytest.mark.real, pytest.mark.long]
+pytestmark = [pytest.mark.real, pytest.mark.long, pytest.mark.usefixtures("dialog_environ")]
 
 ACCESS_KEY = "the-key-of-the-site-0123"
 
@@ -176,9 +172,9 @@ def test_site_server_is_not_copied_to_user_settings(open_dialog, server, tmp_pat
 
 
 def test_entered_server_is_used_but_not_saved_if_environment_overrides_it(
-    open_dialog, server, environ, tmp_path
+    open_dialog, server, dialog_environ, tmp_path
 ):
-    environ["PALCLIENT_SERVERNAME"] = "a;b;c"
+    dialog_environ["PALCLIENT_SERVERNAME"] = "a;b;c"
     dialog = open_dialog()
     wait_for_page(dialog, PageKind.SERVER, "not be saved")
     dialog.press(ButtonAction.CONNECT, server.start().servername)

@@ -4,10 +4,9 @@ import pytest
 
 from palclient.dialog.views.colors import DARK, LIGHT, choose_palette, compute_luminance
 from palclient.dialog.views.icons import PNG_SIGNATURE, load_logo
-from tests.support.fixtures.dialogs import environ  # noqa: F401 - an autouse fixture
 from tests.support.processes.children import wait_until
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.usefixtures("dialog_environ")]
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,4 @@
 """Each page of the license dialog explains the problem and offers one main action."""
-# ruff: noqa: F811 - fixtures
 
 import threading
 import webbrowser
@@ -22,12 +21,9 @@ from palclient.dialog.services.key_service import LicenseKeyService
 from palclient.dialog.services.seat_service import SeatCheckoutService
 from palclient.dialog.services.server_input import parse_server_input
 from palclient.issuing import Feature, issue_license
-from tests.support.fixtures.dialogs import (  # noqa: F401
-    environ,
+from tests.support.fixtures.dialogs import (
     find_purchase_button,
-    open_dialog,
     open_help,
-    server,
     start_signed_server,
     wait_for_lease,
     wait_for_page,
@@ -36,7 +32,7 @@ from tests.support.fixtures.dialogs import (  # noqa: F401
 from tests.support.processes.children import WAIT_TIMEOUT_S
 from tests.support.processes.servers import new_checkout_id
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.usefixtures("dialog_environ")]
 
 SHOP_LINKS = {
     "buy_url": "https://shop.example/buy?pc={computer_id}",

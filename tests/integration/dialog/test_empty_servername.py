@@ -1,15 +1,14 @@
 """Checkouts and the dialog after an installer has written an empty SERVERNAME."""
-# ruff: noqa: F811 - fixtures
 
 import pytest
 import trustme
 
 from palclient import ServerNameError, checkout, find_servername
 from palclient.dialog.controller.dialog_controller import ButtonAction, PageKind
-from tests.support.fixtures.dialogs import open_dialog, server, wait_for_lease, wait_for_page  # noqa: F401
-from tests.support.fixtures.user_settings import environ, write_ini_file  # noqa: F401
+from tests.support.fixtures.dialogs import wait_for_lease, wait_for_page
+from tests.support.fixtures.user_settings import write_ini_file
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.usefixtures("settings_environ")]
 
 ACCESS_KEY = "the-key-of-the-site-0123"
 
@@ -26,10 +25,10 @@ def installed_ini(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("ini_source", ["search", "argument", "variable"])
 def test_empty_servername_falls_back_to_trial_if_one_exists(
-    local_license, installed_ini, environ, ini_source
+    local_license, installed_ini, settings_environ, ini_source
 ):
     ini = installed_ini if ini_source == "argument" else None
-    environ["PALCLIENT_INI"] = str(installed_ini) if ini_source == "variable" else ""
+    settings_environ["PALCLIENT_INI"] = str(installed_ini) if ini_source == "variable" else ""
     with pytest.raises(ServerNameError):
         checkout("F", ini=ini, **local_license.arguments)
 

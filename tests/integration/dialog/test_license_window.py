@@ -1,5 +1,4 @@
 """The license window of ``show_license``, and the dialog of ``acquire`` with a ``Product``."""
-# ruff: noqa: F811 - fixtures
 
 import threading
 import webbrowser
@@ -23,12 +22,9 @@ from palclient.dialog.controller import background
 from palclient.dialog.controller.dialog_controller import ButtonAction, DialogController, PageKind
 from palclient.dialog.services.lease_snapshot import format_borrow_end, list_borrow_end_choices
 from palclient.issuing import Feature, issue_license
-from tests.support.fixtures.dialogs import (  # noqa: F401
-    environ,
+from tests.support.fixtures.dialogs import (
     find_purchase_button,
-    open_dialog,
     open_help,
-    server,
     start_signed_server,
     wait_for_lease,
     wait_for_page,
@@ -37,7 +33,7 @@ from tests.support.fixtures.dialogs import (  # noqa: F401
 from tests.support.processes.children import wait_until
 from tests.support.processes.servers import ServerProcess, new_checkout_id
 
-pytestmark = [pytest.mark.real, pytest.mark.long]
+pytestmark = [pytest.mark.real, pytest.mark.long, pytest.mark.usefixtures("dialog_environ")]
 
 BUY_URL = "https://shop.test/buy?pc={computer_id}&x={y}"
 SKETCH = Product("Sketch", buy_url=BUY_URL, support="help@shop.test")

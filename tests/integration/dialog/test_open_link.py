@@ -6,10 +6,9 @@ import sys
 
 import pytest
 
-from tests.support.fixtures.dialogs import environ  # noqa: F401 - an autouse fixture
 from tests.support.processes.children import PythonProcess
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.usefixtures("dialog_environ")]
 
 FROZEN_APPLICATION = """
 import sys

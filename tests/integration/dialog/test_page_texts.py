@@ -1,12 +1,11 @@
 """A page's heading fits the cause, and its text does not repeat the heading."""
-# ruff: noqa: F811 - fixtures
 
 import pytest
 
 from palclient.dialog.pages.model import ButtonAction, PageKind
-from tests.support.fixtures.dialogs import environ, open_dialog, open_help, server, wait_for_page  # noqa: F401
+from tests.support.fixtures.dialogs import open_help, wait_for_page
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.usefixtures("dialog_environ")]
 
 
 def test_full_pool_text_does_not_repeat_heading(open_dialog, server):

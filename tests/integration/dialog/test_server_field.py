@@ -1,5 +1,4 @@
 """Entering a server in the dialog: TLS, access keys, triads and names pasted from email."""
-# ruff: noqa: F811 - fixtures
 
 import sys
 
@@ -10,18 +9,11 @@ from fakeserver import FakeTriad
 from palclient import checkout, find_servername
 from palclient.dialog.controller.dialog_controller import ButtonAction, PageKind
 from palclient.dialog.services.server_input import parse_server_input
-from tests.support.fixtures.dialogs import (  # noqa: F401
-    environ,
-    open_dialog,
-    server,
-    wait_for_lease,
-    wait_for_page,
-    write_site_servername,
-)
+from tests.support.fixtures.dialogs import wait_for_lease, wait_for_page, write_site_servername
 from tests.support.processes.children import SLOW_HEARTBEAT_S
 from tests.support.processes.servers import ServerProcess
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.usefixtures("dialog_environ")]
 
 ACCESS_KEY = "the-key-of-the-site-0123"
 NO_TLS_MESSAGE = "does not offer a secure connection"

@@ -1,5 +1,4 @@
 """An open license dialog reloads INI files that change, and reports corrupt ones."""
-# ruff: noqa: F811 - fixtures
 
 from itertools import count
 
@@ -10,18 +9,11 @@ from palclient.dialog.controller import settings_monitor
 from palclient.dialog.controller.dialog_controller import ButtonAction, PageKind
 from palclient.file_in_use import call_with_retries
 from palclient.issuing import Feature
-from tests.support.fixtures.dialogs import (  # noqa: F401
-    environ,
-    open_dialog,
-    server,
-    start_signed_server,
-    wait_for_lease,
-    wait_for_page,
-)
+from tests.support.fixtures.dialogs import start_signed_server, wait_for_lease, wait_for_page
 from tests.support.processes.children import wait_until
 from tests.support.processes.servers import ServerProcess, new_checkout_id
 
-pytestmark = [pytest.mark.real, pytest.mark.long]
+pytestmark = [pytest.mark.real, pytest.mark.long, pytest.mark.usefixtures("dialog_environ")]
 
 INVALID_SERVERNAME = "1@127.0.0.1;2@127.0.0.1;3@127.0.0.1"
 

@@ -1,5 +1,5 @@
 """``acquire`` checks out before it loads the dialog, and hands that checkout to the dialog."""
-# ruff: noqa: D102, F811 - stand-ins and fixtures
+# ruff: noqa: D102 - stand-ins
 
 import sys
 import threading
@@ -14,9 +14,10 @@ from palclient.dialog import startup
 from palclient.dialog.loop import acquire_lease, is_dialog_open
 from palclient.dialog.pages.model import ButtonAction, PageKind
 from palclient.issuing import PublisherKey
-from tests.support.fixtures.dialogs import environ, server  # noqa: F401 - fixtures
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.processes.servers import new_checkout_id
+
+pytestmark = pytest.mark.usefixtures("dialog_environ")
 
 
 class StubView:

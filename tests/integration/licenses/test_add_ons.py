@@ -1,5 +1,4 @@
 """An application on a floating seat of F, whose user has a subscription to the add-on G."""
-# ruff: noqa: F811 - fixtures
 
 import time
 from datetime import timedelta
@@ -9,25 +8,20 @@ import pytest
 from palclient.client.sources.local.license import read_today
 from palclient.dialog.controller.dialog_controller import ButtonAction
 from palclient.issuing import Feature
-from tests.support.fixtures.dialogs import (  # noqa: F401
-    environ,
-    server,
-    start_signed_server,
-    write_site_servername,
-)
+from tests.support.fixtures.dialogs import start_signed_server, write_site_servername
 from tests.support.simulated.subscriber_window import (
     PAYMENT_DECLINED,
     days_from_today,
     page_facts,
     start_and_read_license_window,
 )
-from tests.support.simulated.subscribers import DAY_S, subscriber  # noqa: F401
+from tests.support.simulated.subscribers import DAY_S
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.usefixtures("dialog_environ")]
 
 
 @pytest.fixture(autouse=True)
-def expiring_add_on_subscription(subscriber, server, tmp_path):
+def expiring_add_on_subscription(dialog_environ, subscriber, server, tmp_path):  # noqa: ARG001 - must be set up first
     """Serve F from a server, and activate a 3-day license for G that the shop will not renew."""
     # Advance the simulated date past today, because the server checks expiry by the real clock.
     subscriber.now += max(0, (time.time() - subscriber.now) // DAY_S + 1) * DAY_S

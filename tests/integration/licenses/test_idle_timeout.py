@@ -9,11 +9,10 @@ from palclient import (
     Waiting,
     checkout,
 )
-from tests.support.fixtures.license_sources import (
-    _private_home,  # noqa: F401 - a fixture
-)
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.processes.servers import ServerProcess, new_checkout_id
+
+pytestmark = pytest.mark.usefixtures("private_home")
 
 SECOND_USER_CHECKOUT_ID = new_checkout_id()
 THIRD_USER_CHECKOUT_ID = new_checkout_id()

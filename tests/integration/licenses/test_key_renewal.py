@@ -1,5 +1,5 @@
 """Storing, renewing and deactivating license keys, against a stub of the publisher's shop."""
-# ruff: noqa: D102, F811 - test helpers and fixtures
+# ruff: noqa: D102 - test helpers
 
 import gc
 import json
@@ -38,16 +38,11 @@ from palclient.keys import keyring, renewer
 from palclient.keys.shop import ShopUnreachable
 from palclient.licenses.file.reader import read_license_file
 from palclient.runtime.polling import repeat
-from tests.support.fixtures.dialogs import (  # noqa: F401
-    environ,
-    server,
-    start_signed_server,
-    write_site_servername,
-)
+from tests.support.fixtures.dialogs import start_signed_server, write_site_servername
 from tests.support.licenses import make_signed_license
 from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait_until
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.usefixtures("dialog_environ")]
 
 LICENSE_KEY = "K7QX2 9ZPLM-44RTW"
 

@@ -1,5 +1,4 @@
 """A lease picks up the new expiry date of a renewed server license, and keeps its seat."""
-# ruff: noqa: F811 - fixtures
 
 from datetime import UTC, datetime, timedelta
 
@@ -7,10 +6,10 @@ import pytest
 
 from palclient import Client, Reacquired, checkout
 from palclient.dialog.controller.dialog_controller import PageKind
-from tests.support.fixtures.dialogs import environ, open_dialog, server, wait_for_page  # noqa: F401
+from tests.support.fixtures.dialogs import wait_for_page
 from tests.support.processes.children import wait_until
 
-pytestmark = [pytest.mark.real, pytest.mark.long]
+pytestmark = [pytest.mark.real, pytest.mark.long, pytest.mark.usefixtures("dialog_environ")]
 
 
 def load_server_license(server, days):

@@ -29,13 +29,12 @@ from palclient.client.sources.local.license import LocalLicenseLease
 from palclient.core import renewal
 from palclient.platforms.clock import monotonic
 from palclient.runtime.blocking_runner import run
-from tests.support.fixtures.license_sources import (
-    _private_home,  # noqa: F401 - a fixture
-    start_one_seat_server,
-)
+from tests.support.fixtures.license_sources import start_one_seat_server
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.processes.servers import HOST, new_checkout_id
 from tests.support.stubs import faulty_servers
+
+pytestmark = pytest.mark.usefixtures("private_home")
 
 OTHER_CHECKOUT_ID = new_checkout_id()
 

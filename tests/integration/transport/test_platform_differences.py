@@ -17,12 +17,13 @@ from palclient.transport import sockets
 from palclient.transport.default import DefaultTransport
 from palclient.transport.tls import TlsHandshake, TlsTrustStore
 from palclient.transport.wakeup import ThreadWaker
-from tests.support.fixtures.proxy_environment import _clear_proxy_environment  # noqa: F401
 from tests.support.processes.children import wait_until
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.scripted_nodes import StubMaster
 from tests.support.transport.calls import checkout_error_message, expect_response, make_request
 from tests.support.transport.tls import CA, trusted_server_context, with_tls
+
+pytestmark = pytest.mark.usefixtures("no_proxy_variables")
 
 
 def test_truststore_connects_during_stalled_handshake_without_resumption():

@@ -9,11 +9,12 @@ import fakeserver
 from palclient import Client, ConfigError, NoServerReachable, doctor, find_servername
 from palclient.formats.proxy import HttpProxy
 from palclient.transport.proxies import find_system_proxies
-from tests.support.fixtures.proxy_environment import _clear_proxy_environment  # noqa: F401
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.scripted_nodes import StubMaster
 from tests.support.transport.calls import checkout_error_message
 from tests.support.transport.httpx_calls import send_to_mock
+
+pytestmark = pytest.mark.usefixtures("no_proxy_variables")
 
 
 def test_proxy_precedence_is_argument_then_environment_then_ini(tmp_path, monkeypatch):

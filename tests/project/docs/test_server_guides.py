@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 from palserver import cli
-from tests.support.fixtures.wheel_install import install_wheel, wheel  # noqa: F401
+from tests.support.fixtures.wheel_install import install_wheel
 from tests.support.processes.console import ConsoleClient
 from tests.support.processes.guides import (
     EVALUATION_BLOCK_COUNT,
@@ -35,7 +35,7 @@ for name in ("extension.lic", "laptop.lic"):
 
 
 @pytest.fixture(scope="module")
-def installation(wheel, tmp_path_factory):  # noqa: F811
+def installation(wheel, tmp_path_factory):
     """An installation of the built wheel with the ``server`` extra."""
     if os.name != "posix":
         pytest.skip("the pages are for a POSIX shell")

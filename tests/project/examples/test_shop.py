@@ -1,5 +1,4 @@
 """Test the example shop, directly and over HTTP with the example activation client."""
-# ruff: noqa: F811 - fixtures
 
 import io
 import json
@@ -19,11 +18,7 @@ from examples import activation
 from examples import shop as example
 from palclient import ActivationRefused, ConfigError, checkout, computer_id, install_license
 from palclient.licenses.file.reader import read_license_file
-from tests.support.fixtures.example_shop import (
-    activation_url,  # noqa: F401 - a fixture
-    serve_shop,
-    shop,  # noqa: F401 - a fixture
-)
+from tests.support.fixtures.example_shop import serve_shop
 from tests.support.processes.children import WAIT_TIMEOUT_S
 
 COMPUTER_A, COMPUTER_B, COMPUTER_C = (f"{number:012X}" for number in (0xA1, 0xB2, 0xC3))

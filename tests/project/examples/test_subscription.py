@@ -1,5 +1,5 @@
 """A subscription's lifecycle with the example shop, with and without the license dialog."""
-# ruff: noqa: D102, F811 - helpers of the tests, and fixtures
+# ruff: noqa: D102 - helpers of the tests
 
 import json
 from contextlib import ExitStack, contextmanager
@@ -24,14 +24,10 @@ from palclient import (
 from palclient.client.sources.local.license import read_today
 from palclient.dialog.controller.dialog_controller import ButtonAction, DialogController, PageKind
 from palclient.keys import renewer
-from tests.support.fixtures.dialogs import (  # noqa: F401
-    environ,
-    find_purchase_button,
-    wait_for_lease,
-    wait_for_page,
-)
-from tests.support.fixtures.example_shop import activation_url, shop  # noqa: F401
+from tests.support.fixtures.dialogs import find_purchase_button, wait_for_lease, wait_for_page
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
+
+pytestmark = pytest.mark.usefixtures("dialog_environ")
 
 
 def days_from_today(days):

@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from tests.simulation.client.helpers import LICENSE_TERMS, LicenseFallbackApplication
+from tests.support.fixtures.user_settings import settings_environ
 from tests.support.simulated.clients import (
     ClientSimulation,
     SimulatedComputer,
@@ -14,7 +15,7 @@ from tests.support.simulated.clients import (
 from tests.support.simulated.migration import SimulatedAdministrator, isolated_default_clients
 from tests.support.simulated.redirects import scenario
 
-__all__ = ["isolated_default_clients", "scenario"]
+__all__ = ["isolated_default_clients", "scenario", "settings_environ"]
 
 
 @pytest.fixture

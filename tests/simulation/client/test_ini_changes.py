@@ -18,12 +18,12 @@ from palclient import (
     Waiting,
 )
 from palclient.runtime import file_io
-from tests.support.fixtures.user_settings import environ, write_ini_file  # noqa: F401 - a fixture
+from tests.support.fixtures.user_settings import write_ini_file
 from tests.support.simulated.clients import TTL_S
 from tests.support.simulated.redirects import ONE_SEAT, TWO_SEATS
 from tests.support.systems import needs_posix
 
-pytestmark = pytest.mark.usefixtures("isolated_default_clients")
+pytestmark = pytest.mark.usefixtures("settings_environ", "isolated_default_clients")
 
 
 def top_level_checkout(scenario, **arguments):

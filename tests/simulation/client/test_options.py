@@ -9,11 +9,11 @@ import palclient
 from palclient import AsyncClient, CheckoutDenied, Client, Holder, SeatsTaken, TriadUnavailable
 from palclient.client import async_client
 from palclient.issuing import PublisherKey
-from tests.support.fixtures.user_settings import environ, write_ini_file  # noqa: F401 - a fixture
+from tests.support.fixtures.user_settings import write_ini_file
 from tests.support.simulated.clients import SERVERNAME, TTL_S
 from tests.support.simulated.redirects import ONE_SEAT
 
-pytestmark = pytest.mark.usefixtures("isolated_default_clients")
+pytestmark = pytest.mark.usefixtures("settings_environ", "isolated_default_clients")
 
 
 @pytest.fixture(autouse=True)

@@ -2,10 +2,15 @@
 
 import pytest
 
-from tests.support.fixtures.dialogs import environ, server
+from tests.support.fixtures.dialogs import dialog_environ, server
 from tests.support.simulated.subscribers import DAY_S, subscriber
 
-__all__ = ["environ", "server", "subscriber"]
+__all__ = ["dialog_environ", "server", "subscriber"]
+
+
+@pytest.fixture(autouse=True)
+def _isolate_settings(dialog_environ):
+    """Give every test in this directory its own settings, state directory and default clients."""
 
 
 @pytest.fixture

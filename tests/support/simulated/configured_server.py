@@ -44,7 +44,7 @@ def poll_file_warnings(server, after_s=0.0):
 
 
 @pytest.fixture
-def _other_servers_unreachable(monkeypatch):
+def other_servers_unreachable(monkeypatch):
     """Make the split-brain check find no other server, without using the network."""
 
     async def probe_servers(_addresses, **_):

@@ -7,6 +7,9 @@ import pytest
 from tests.support.etcd.cluster import ETCD, EtcdCluster
 from tests.support.etcd.signed_triad import SignedLicenseTriad
 from tests.support.etcd.triad import PalserverTriad
+from tests.support.fixtures.dialogs import dialog_environ
+
+__all__ = ["dialog_environ"]
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -1,8 +1,7 @@
 """An application and three servers that run from the installed wheel, outside the repository."""
-# ruff: noqa: F811 - fixtures
 
 from tests.support.etcd.managed_triad import ManagedEtcdTriad, wait_until_healthy
-from tests.support.fixtures.wheel_install import install_wheel, wheel  # noqa: F401 - a fixture
+from tests.support.fixtures.wheel_install import install_wheel
 
 APPLICATION = """
 import os, signal, sys

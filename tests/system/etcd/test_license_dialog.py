@@ -1,8 +1,12 @@
 """The license dialog's server field, against a triad that requires an access key."""
 
+import pytest
+
 from palclient import checkout, find_servername
 from palclient.dialog.controller.dialog_controller import ButtonAction, DialogController, PageKind
-from tests.support.fixtures.dialogs import environ, wait_for_lease, wait_for_page  # noqa: F401
+from tests.support.fixtures.dialogs import wait_for_lease, wait_for_page
+
+pytestmark = pytest.mark.usefixtures("dialog_environ")
 
 ACCESS_KEY = "the-key-of-the-site-0123"
 

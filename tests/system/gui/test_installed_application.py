@@ -1,5 +1,4 @@
 """A PyQt5 application that runs from the installed wheel, with three servers on etcd."""
-# ruff: noqa: F811 - fixtures
 
 import json
 import signal
@@ -9,7 +8,7 @@ import pytest
 
 from tests.support.etcd.cluster import ETCD
 from tests.support.etcd.managed_triad import ManagedEtcdTriad, wait_until_healthy
-from tests.support.fixtures.wheel_install import install_wheel, wheel  # noqa: F401 - a fixture
+from tests.support.fixtures.wheel_install import install_wheel
 from tests.support.processes.children import PythonProcess
 from tests.system.gui.programs import PYQT5, QT_WATCHER, DialogDriver
 

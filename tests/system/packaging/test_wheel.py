@@ -3,7 +3,6 @@
 The wheel's declared dependencies are copied from the test environment. So the tests need no
 network, take seconds, and detect undeclared dependencies.
 """
-# ruff: noqa: F811 - fixtures
 
 from __future__ import annotations
 
@@ -11,11 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.fixtures.wheel_install import (
-    WheelVirtualenv,
-    install_wheel,
-    wheel,  # noqa: F401 - a fixture
-)
+from tests.support.fixtures.wheel_install import WheelVirtualenv, install_wheel
 
 pytestmark = [pytest.mark.long, pytest.mark.real]
 

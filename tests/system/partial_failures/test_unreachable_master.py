@@ -1,5 +1,4 @@
 """The master's handover with real firewalls and releases, and sites where it must not happen."""
-# ruff: noqa: F811 - fixtures
 
 import sys
 from pathlib import Path
@@ -7,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.etcd.cluster import RestartableProcess
-from tests.support.fixtures.wheel_install import install_wheel, wheel  # noqa: F401 - a fixture
+from tests.support.fixtures.wheel_install import install_wheel
 from tests.support.releases import release_source
 from tests.system.partial_failures.faults import TO_LICENSE_PORT
 from tests.system.partial_failures.triad import LICENSE_PORT, SERVERNAME, wait_for

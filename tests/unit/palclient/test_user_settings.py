@@ -1,5 +1,4 @@
 """save_servername: which file it writes, what it preserves, and when it fails."""
-# ruff: noqa: F811 - fixtures
 
 import os
 
@@ -15,10 +14,9 @@ from palclient import (
 from palclient.config import ServerOverride
 from palclient.formats.access_key import parse_access_key
 from palclient.user_settings import save_override
-from tests.support.fixtures.user_settings import (
-    environ,  # noqa: F401 - a fixture
-    write_ini_file,
-)
+from tests.support.fixtures.user_settings import write_ini_file
+
+pytestmark = pytest.mark.usefixtures("settings_environ")
 
 FULL_SETTINGS = (
     b"[License]\nSERVERNAME=27000@old\nTLS=yes\nCAFILE=ca.pem\nPROXY=http://proxy:3128\n"
@@ -94,13 +92,13 @@ def test_site_settings_changed_after_save_take_effect(tmp_path):
 
 
 @pytest.mark.parametrize("source", ["PALCLIENT_SERVERNAME", "PALCLIENT_INI", "application"])
-def test_save_fails_if_higher_precedence_source_sets_servername(tmp_path, environ, source):
+def test_save_fails_if_higher_precedence_source_sets_servername(tmp_path, settings_environ, source):
     if source == "application":
         source = str(
             write_ini_file(tmp_path / "application", b"[A]\nSERVERNAME=a;b", "palclient.ini")
         )
     else:
-        environ[source] = "elsewhere"
+        settings_environ[source] = "elsewhere"
 
     with pytest.raises(ConfigError) as raised:
         save_servername("27000@new")
@@ -109,8 +107,8 @@ def test_save_fails_if_higher_precedence_source_sets_servername(tmp_path, enviro
     assert not (tmp_path / "user").exists()
 
 
-def test_save_succeeds_if_palclient_ini_points_to_user_file(tmp_path, environ):
-    environ["PALCLIENT_INI"] = str(write_ini_file(tmp_path / "user", FULL_SETTINGS))
+def test_save_succeeds_if_palclient_ini_points_to_user_file(tmp_path, settings_environ):
+    settings_environ["PALCLIENT_INI"] = str(write_ini_file(tmp_path / "user", FULL_SETTINGS))
     save_servername("27000@new")
     assert str(find_servername().servername) == "27000@new"
 

@@ -1,5 +1,4 @@
 """The search skips an empty SERVERNAME, but not the other settings in its file."""
-# ruff: noqa: F811 - fixtures
 
 from pathlib import Path
 
@@ -15,7 +14,9 @@ from palclient import (
 from palclient.config import APP, INI_NAMES, ServerOverride, find_site_config
 from palclient.formats.access_key import AccessKey
 from palclient.user_settings import save_override
-from tests.support.fixtures.user_settings import environ, write_ini_file  # noqa: F401 - a fixture
+from tests.support.fixtures.user_settings import write_ini_file
+
+pytestmark = pytest.mark.usefixtures("settings_environ")
 
 # In search order.
 INI_PATHS = {
@@ -85,10 +86,12 @@ def test_error_names_first_file_if_all_servernames_are_empty(write_ini):
 
 
 @pytest.mark.parametrize("is_argument", [True, False])
-def test_empty_servername_in_explicit_ini_does_not_fall_back(write_ini, environ, is_argument):
+def test_empty_servername_in_explicit_ini_does_not_fall_back(
+    write_ini, settings_environ, is_argument
+):
     path = write_ini("application", servername="")
     write_ini("site", "1@site")
-    environ["PALCLIENT_INI"] = "" if is_argument else str(path)
+    settings_environ["PALCLIENT_INI"] = "" if is_argument else str(path)
     with pytest.raises(ServerNameError) as raised:
         find_servername(ini=path if is_argument else None)
     assert raised.value.reason == "no-server"

@@ -4,7 +4,9 @@ import pytest
 
 from palclient import find_servername, save_servername
 from palclient.config import find_site_config
-from tests.support.fixtures.user_settings import environ, write_ini_file  # noqa: F401
+from tests.support.fixtures.user_settings import write_ini_file
+
+pytestmark = pytest.mark.usefixtures("settings_environ")
 
 
 def write_site_ini(tmp_path, servername):

@@ -1,5 +1,4 @@
 """A damaged or inaccessible user's file does not hide the site's file, or turn TLS off."""
-# ruff: noqa: F811 - fixtures
 
 import sys
 
@@ -9,8 +8,10 @@ from palclient import ConfigError, IniError, find_servername, parse_servername, 
 from palclient.config import ServerOverride
 from palclient.directories import SITE_DIRECTORY, USER_DIRECTORY
 from palclient.environment import Environment
-from tests.support.fixtures.user_settings import environ, write_ini_file  # noqa: F401 - a fixture
+from tests.support.fixtures.user_settings import write_ini_file
 from tests.support.privileges import as_nobody, unprivileged_directory
+
+pytestmark = pytest.mark.usefixtures("settings_environ")
 
 SITE_CONTENT = b"[License]\nSERVERNAME=27000@site\n"
 USER_CONTENT = b"[License]\nSERVERNAME=27000@own\n"
@@ -116,7 +117,7 @@ def test_user_file_corruption_does_not_disable_tls_in_running_process(tmp_path):
 
 @pytest.mark.parametrize("scenario", ["site has TLS", "turned off before", "variable"])
 def test_damaged_user_file_is_skipped_if_tls_is_not_downgraded(
-    tmp_path, site_ini, environ, scenario
+    tmp_path, site_ini, settings_environ, scenario
 ):
     """Falling back to the site's INI file is allowed unless it would silently turn TLS off.
 
@@ -128,7 +129,7 @@ def test_damaged_user_file_is_skipped_if_tls_is_not_downgraded(
     if scenario == "site has TLS":
         site_ini.write_bytes(SITE_CONTENT + b"TLS=yes\n")
     elif scenario == "variable":
-        environ["PALCLIENT_TLS"] = "no"
+        settings_environ["PALCLIENT_TLS"] = "no"
     else:
         # The user removes TLS=yes before the file is damaged.
         user_ini.write_bytes(USER_CONTENT)

@@ -1,5 +1,4 @@
 """Parsing palserver.ini, and how a running server handles edits to it."""
-# ruff: noqa: F811 - fixtures
 
 from dataclasses import fields, replace
 from pathlib import Path
@@ -14,10 +13,8 @@ from palserver.config.settings import Settings
 from palserver.node.monitors.config_files import REREAD_GRACE_PERIOD_S
 from tests.support.simulated.configured_server import (
     ACCESS_KEY,
-    configured_server,  # noqa: F401 - a fixture
     poll_file_warnings,
     settings_from_flags,
-    settings_path,  # noqa: F401 - a fixture
     write_settings,
 )
 from tests.support.simulated.server import DAY_S

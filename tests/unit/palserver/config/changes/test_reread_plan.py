@@ -1,7 +1,5 @@
 """A reread predicts the effect of edits that only take effect at the next restart."""
 
-# ruff: noqa: F811 - the fixtures are imported
-
 from datetime import UTC, datetime
 
 import pytest
@@ -11,11 +9,9 @@ from palclient import ConfigError
 from palserver.config.changes.reread_plan import plan_reread
 from palserver.config.files.loader import load_files
 from palserver.process import load_server_files
-from tests.support.simulated.configured_server import (  # noqa: F401
-    configured_server,
+from tests.support.simulated.configured_server import (
     poll_file_warnings,
     settings_from_flags,
-    settings_path,
     write_settings,
 )
 

@@ -12,7 +12,6 @@ from palserver.cli import check
 from palserver.config.changes.config_history import ConfigHistory
 from palserver.config.changes.impact import ClientUsage
 from palserver.config.files.loader import load_files
-from tests.support.simulated.configured_server import _other_servers_unreachable  # noqa: F401 - a fixture
 from tests.support.simulated.server import DAY_S, SimulatedServer
 
 LICENSE_TERMS = "2.0 permanent 3"
@@ -179,7 +178,7 @@ def test_corrupt_config_history_does_not_prevent_startup(server, damage):
     assert server.warnings("files") == []
 
 
-@pytest.mark.usefixtures("_other_servers_unreachable")
+@pytest.mark.usefixtures("other_servers_unreachable")
 @pytest.mark.parametrize("apply_change", [restart, reread])
 def test_changed_port_advises_redirecting_clients_for_one_day(server, apply_change):
     server.start()
@@ -206,7 +205,7 @@ def test_port_change_reverted_before_restart_leaves_no_warning(server):
     assert server.admin.previous_servers.history.former == {}
 
 
-@pytest.mark.usefixtures("_other_servers_unreachable")
+@pytest.mark.usefixtures("other_servers_unreachable")
 def test_returning_to_original_port_causes_no_warning(server):
     server.start()
     for ports in ("27000", "27001"), ("27001", "27000"):
@@ -264,7 +263,7 @@ def test_rejoining_recent_triad_causes_no_new_address_warning(
     )
 
 
-@pytest.mark.usefixtures("_other_servers_unreachable")
+@pytest.mark.usefixtures("other_servers_unreachable")
 @pytest.mark.parametrize("primary_host, expect_warning", [("a", False), ("d", True)])
 def test_offline_check_warns_only_about_address_outside_recent_triad(
     server, monkeypatch, primary_host, expect_warning

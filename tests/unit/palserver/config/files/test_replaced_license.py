@@ -12,7 +12,6 @@ from palclient.cli import main as client_main
 from palclient.errors import ConfigError
 from palclient.licenses.file.signing import read_key
 from palserver import cli
-from tests.support.simulated.configured_server import _other_servers_unreachable  # noqa: F401 - a fixture
 from tests.support.simulated.server import SimulatedServer
 
 LOCAL_SERVER_LINE = f"SERVER 127.0.0.1 HOSTNAME={socket.gethostname()} 27000"
@@ -104,7 +103,7 @@ def test_newer_license_for_other_key_or_host_must_be_removed(server):
     ],
     ids=["three servers", "other port", "other key", "older license"],
 )
-@pytest.mark.usefixtures("_other_servers_unreachable")
+@pytest.mark.usefixtures("other_servers_unreachable")
 def test_advice_lists_obsolete_files_and_whether_to_restart_or_reread(
     server, new_server_lines, terms, obsolete, next_step
 ):
