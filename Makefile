@@ -147,6 +147,9 @@ test-browser: $(PAGE)/.ready etcd
 	    { apt-get update -qq && apt-get install -qq -y --no-install-recommends chromium; } || \
 	    { echo 'Install Chromium or Chrome, and put it on the PATH.' >&2; exit 1; }
 	$(PAGE)/bin/python -m pytest tests/system/browser
+ifdef PALCLIENT_REWRITE
+	$(PAGE)/bin/python -m pytest tests/system/browser/screenshots.py
+endif
 
 LATEST_VERSION := 3.15
 LATEST         := $(VENV)-latest

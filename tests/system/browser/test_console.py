@@ -1,44 +1,21 @@
-"""Test palserver's web console in Chromium.
-
-``PALCLIENT_REWRITE=1 make test-browser`` also regenerates docs/howto/console.png, and saves light,
-dark and narrow screenshots of each page in build/pictures.
-"""
+"""Test palserver's web console in Chromium."""
 
 import json
 import os
-import sqlite3
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from datetime import UTC, datetime, timedelta
 from http.client import HTTPConnection
 
 import pytest
 
-from tests.support.etcd.cluster import ETCD, EtcdCluster
-from tests.support.etcd.triad import PalserverTriad
 from tests.support.processes.children import ROOT, WAIT_TIMEOUT_S
-from tests.support.processes.console import PASSWORD, set_password
-from tests.support.processes.servers import DAY_S, ServerProcess, new_checkout_id
+from tests.support.processes.console import set_password
+from tests.support.processes.servers import ServerProcess, new_checkout_id
+from tests.system.browser.helpers import log_in, open_console, wait_for_text
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(420)]
 
 XSS_USER = "<img src=x onerror=alert(1)>\"'&amp;"
-
-
-@pytest.fixture
-def page(browser):
-    """Yield a browser page. On teardown, fail on any error, alert or request to another host."""
-    page = browser.new_page(viewport={"width": 1200, "height": 800})
-    errors = []
-    page.set_default_timeout(90_000)
-    page.on("console", lambda message: errors.append(message.text))
-    page.on("pageerror", lambda error: errors.append(str(error)))
-    page.on("dialog", lambda dialog: errors.append(dialog.message))
-    page.on("request", lambda request: "//127.0.0.1:" in request.url or errors.append(request.url))
-    yield page
-    page.close()
-    # Failed requests are expected: the console itself reports a dead server or a wrong password.
-    assert [text for text in errors if not text.startswith("Failed to load resource")] == []
 
 
 @pytest.fixture
@@ -47,31 +24,6 @@ def server(tmp_path):
     with ServerProcess(tmp_path) as server:
         yield server
     assert "Traceback" not in server.log
-
-
-@pytest.fixture
-def triad(tmp_path):
-    """Yield three palserver nodes, not yet started, that share a running etcd."""
-    if not ETCD:
-        pytest.skip("needs etcd: make test-browser")
-    with EtcdCluster(tmp_path, 1) as etcd, PalserverTriad(tmp_path, etcd, "--ttl=86400") as triad:
-        yield triad
-
-
-def open_console(page, server, path="/"):
-    """Navigate to a path of the server's console."""
-    page.goto(f"http://{server.host}:{server.port}{path}")
-
-
-def log_in(page, password=PASSWORD):
-    """Submit the console's login form."""
-    page.get_by_label("Password").fill(password)
-    page.get_by_role("button", name="Log in").click()
-
-
-def wait_for_text(page, text):
-    """Wait until the page has this text."""
-    page.get_by_text(text).first.wait_for()
 
 
 def fits_viewport_width(page):
@@ -243,52 +195,3 @@ def test_open_console_pages_update_during_failover(page, browser, triad):
         triad.start(primary)
         wait_for_text(primary_page, "2 of 5")
         primary_page.get_by_text("This server is not responding.").wait_for(state="hidden")
-
-
-@pytest.mark.skipif("PALCLIENT_REWRITE" not in os.environ, reason="PALCLIENT_REWRITE is not set")
-def test_regenerate_console_screenshots(page, triad):
-    """Rewrite the docs' screenshot, and save every console page for visual review."""
-    today = datetime.now(UTC)
-    expiring_soon = f"{today + timedelta(days=20):%d-%b-%Y} 25"
-    triad.write_license(CAM="permanent 4 BORROW=720", SKETCH=expiring_soon)
-    for node in triad.nodes:
-        (node.directory / f"{triad.vendor}.opt").write_text(
-            "GROUP design emil\nHOST_GROUP lab ws-0*\n"
-        )
-    master = triad.start()
-    for user, host, feature, options in (
-        ("bob", "ws-12", "CAM", {"count": 2}),
-        ("chen", "laptop-3", "CAM", {"for_s": 5 * DAY_S}),
-        ("dora", "ws-09", "CAM", {}),
-        ("ann", "ws-07", "CAM", {}),
-        ("ann", "ws-07", "CAM", {"queue": True}),
-        ("emil", "ws-21", "SKETCH", {"count": 6}),
-        ("farah", "ws-04", "SKETCH", {}),
-    ):
-        triad.checkout(
-            feature=feature, holder={"user": user, "host": host, "app": "studio"}, **options
-        )
-    # Make up a month of history for the usage chart, with quiet weekends.
-    with closing(sqlite3.connect(master.state_dir / "history.db")) as db, db:
-        for days_ago in range(1, 30):
-            day = today - timedelta(days=days_ago)
-            peak = 2 if day.weekday() > 4 else min(25, 15 + days_ago * 7 % 13)
-            row = f"{day:%Y-%m-%d}", "SKETCH", "", peak, 25, peak * 20_000, peak, 0, peak == 25, 0
-            db.execute("INSERT INTO days VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", row)
-    set_password(master)
-    open_console(page, master, "/console/login")
-    page.screenshot(path=ROOT / "build" / "pictures" / "login.png")
-    log_in(page)
-    wait_for_text(page, "4 of 4")
-    page.set_viewport_size({"width": 1100, "height": 830})
-    page.screenshot(path=ROOT / "docs" / "howto" / "console.png")
-    # Give the reread page a license change to preview.
-    triad.write_license(SKETCH="permanent 30", to=[master])
-    paths = "", "events", "usage", "reread", "free?feature=CAM&user=chen&host=laptop-3&force=1"
-    for scheme, width in (("light", 1200), ("dark", 1200), ("light", 380)):
-        page.emulate_media(color_scheme=scheme)
-        page.set_viewport_size({"width": width, "height": 600})
-        for path in paths:
-            open_console(page, master, f"/console/{path}")
-            name = f"{path.partition('?')[0] or 'overview'}-{scheme}-{width}.png"
-            page.screenshot(path=ROOT / "build" / "pictures" / name, full_page=True)

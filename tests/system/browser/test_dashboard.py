@@ -1,29 +1,23 @@
-"""Test the fake triad's dashboard in Chromium.
-
-``PALCLIENT_REWRITE=1 make test-browser`` updates the images of docs/howto/fake-triad-dashboard.md.
-"""
+"""Test the fake triad's dashboard in Chromium."""
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
-from contextlib import ExitStack
 from typing import Any
 
 import pytest
 
 from fakeserver import Control, FakeTriad
 from fakeserver.faults.catalog import FAULTS
-from palclient import Client, Lease
+from palclient import Client
 from palclient.events import Lost, Reacquired
 from palclient.models import Holder
-from tests.support.processes.children import ROOT, WAIT_TIMEOUT_S, wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S
 
 playwright = pytest.importorskip(
     "playwright.sync_api", reason="needs Playwright: make test-browser"
 )
 
-SCREENSHOT_DIR = ROOT / "docs" / "howto"
 FEATURES = {"RISK_IND80": 5, "FLOW_3D": 120}
 XSS_HOLDER = Holder(user="<img src=x onerror=alert(1)>", host="<script>alert(1)</script>")
 
@@ -185,35 +179,3 @@ def test_dashboard_reconnects_after_control_port_outage(browser: Any, triad: Fak
     with Control(triad, port=port):
         wait_for_status(page, "The primary is master")
         page.close()
-
-
-@pytest.mark.skipif("PALCLIENT_REWRITE" not in os.environ, reason="PALCLIENT_REWRITE is not set")
-def test_regenerate_dashboard_screenshots(browser: Any) -> None:
-    """Rewrite the docs' screenshots, which show four holders, a dead primary and a slow master."""
-    hosts_by_user = {"ann": "pc7", "bob": "pc12", "chen": "ws-3", "dora": "pc9"}
-    with ExitStack() as stack:
-        triad = stack.enter_context(
-            FakeTriad(features=FEATURES, ttl_s=30.0, ports=(27000, 27001, 27002))
-        )
-        triad.wait_until_serving(WAIT_TIMEOUT_S)
-        control = stack.enter_context(Control(triad))
-        leases: list[Lease] = []
-        for user, host in hosts_by_user.items():
-            holder = Holder(user=user, host=host, app="risk", pid=4711)
-            client = stack.enter_context(Client(triad.servername, holder=holder))
-            leases.append(client.checkout("RISK_IND80"))
-        triad.primary.kill()
-        triad.wait_until_serving(WAIT_TIMEOUT_S)
-        triad.secondary.latency(0.02)
-        for scheme in ("light", "dark"):
-            page = browser.new_page(
-                viewport={"width": 1280, "height": 800},
-                color_scheme=scheme,
-                reduced_motion="reduce",
-            )
-            page.goto(control.page)
-            page.get_by_role("cell", name="dora").wait_for()
-            page.get_by_role("button", name="Heal latency latency_s=0.02", exact=True).wait_for()
-            page.screenshot(path=SCREENSHOT_DIR / f"page-{scheme}.png")
-            page.close()
-        wait_until(lambda: all(lease.valid for lease in leases), "the seats are held")
