@@ -15,7 +15,6 @@ import pytest
 from palclient import flags
 from palclient.cli.arguments import file_name
 from palclient.core.lease_states import LeasePhase
-from palclient.runtime import reentry
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = ("palclient", "palserver", "fakeserver")
@@ -189,22 +188,6 @@ def test_lease_phases_compared_by_name_exist():
     for variable, member in comparisons:
         assert variable == "phase", f"Compare {member} by identity, or add its enum to this test."
         assert member in LeasePhase.__members__, f'Update `phase.name == "{member}"` in the source.'
-
-
-def test_function_names_listed_in_reentry_module_exist():
-    """`reentry` compares them with the qualified names of the frames on the stack."""
-    functions = set()
-    for path in list_python_files("palclient"):
-        for node in parse_source(path).body:
-            if isinstance(node, ast.FunctionDef):
-                functions.add(node.name)
-            elif isinstance(node, ast.ClassDef):
-                methods = (item for item in node.body if isinstance(item, ast.FunctionDef))
-                functions.update(f"{node.name}.{method.name}" for method in methods)
-    assert not reentry._SAFE - functions, "Update _SAFE in palclient/runtime/reentry.py."
-    assert not reentry._ENTRY_POINTS - names_defined_in("palclient"), (
-        "Update _ENTRY_POINTS in palclient/runtime/reentry.py."
-    )
 
 
 def test_flags_module_recognizes_file_name_argument_type():

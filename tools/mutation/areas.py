@@ -58,6 +58,7 @@ AREAS = {
     "login": Area(
         ["palserver/console/app.py", "palserver/console/login.py", "palserver/wire/guard.py"],
         [
+            "tests/unit/palserver/console",
             "tests/unit/palserver/wire",
             "tests/*/palserver/**/test_*login*.py",
             "tests/integration/palserver/test_access_keys.py",

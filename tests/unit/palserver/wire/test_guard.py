@@ -1,12 +1,14 @@
-"""Host header checks and response signatures."""
+"""Host and Origin header checks, and response signatures."""
 
 import json
 import sys
+from hashlib import sha256
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from palclient.licenses.file.signing import new_key
+from palclient.text.lexical import normalize_host
 from palserver.wire.codec import Refused, Reply
 from palserver.wire.guard import RequestAuthorizer, ResponseSigner, make_sign_function
 
@@ -38,3 +40,47 @@ def test_libsodium_and_cryptography_produce_same_signature(content, monkeypatch)
     monkeypatch.setitem(sys.modules, "nacl.bindings", None)
     assert libsodium_sign != make_sign_function(key) == key.sign
     assert libsodium_sign(content) == key.sign(content)
+
+
+def test_signed_response_includes_license_if_client_has_cached_older_one():
+    signer = ResponseSigner(key=new_key().private, license_text="new license")
+    headers = [(b"nonce", b"1"), (b"known-license", sha256(b"old license").hexdigest().encode())]
+    response = Reply(status=200, headers=(), body=b'{"term":1}')
+
+    signed = signer.sign(("GET", "/v1/status", b""), headers, response)
+
+    assert json.loads(signed.body) == {"term": 1, "license": "new license"}
+
+
+@pytest.mark.parametrize(
+    "local_host",
+    [
+        "10.77.0.1",
+        "lic1",
+        "localhost",
+        "lic1.corp.example",
+        "LIC1.corp.example.",
+        "[2001:db8:0::7]",
+        "192.0.2.9",  # behind NAT
+    ],
+)
+def test_foreign_host_header_is_rejected_unless_sent_by_client(local_host: str) -> None:
+    """This prevents DNS rebinding: a web page cannot set the Sec-Palclient header."""
+    server_names = ("10.77.0.1", "Lic1.corp.example", "2001:db8::7")
+    authorizer = RequestAuthorizer(names=frozenset(map(normalize_host, server_names)))
+    authorizer.check_host_and_origin([(b"host", f"{local_host}:27000".encode())])
+
+    for foreign_host in ("10.77.0.2.web.example", "lic1.web.example", "wiki"):
+        authorizer.check_host_and_origin(
+            [(b"host", foreign_host.encode()), (b"sec-palclient", b"1")]
+        )
+        with pytest.raises(Refused, match="is not this license server"):
+            authorizer.check_host_and_origin([(b"host", foreign_host.encode())])
+
+
+@pytest.mark.parametrize("origin", [b"null", b"file://", b"http://wiki", b"http://localhost:3000"])
+def test_cross_origin_request_is_rejected(origin: bytes) -> None:
+    host = b"host", b"localhost:27000"
+    RequestAuthorizer().check_host_and_origin([host, (b"origin", b"http://localhost:27000")])
+    with pytest.raises(Refused, match="Origin"):
+        RequestAuthorizer().check_host_and_origin([host, (b"origin", origin)])
