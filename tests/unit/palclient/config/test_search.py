@@ -15,12 +15,14 @@ from typing import Any, get_type_hints
 
 import pytest
 
-from palclient.config import Config, find_servername
+from palclient import save_servername
+from palclient.config import Config, find_servername, find_site_config
 from palclient.directories import is_frozen, list_config_directories
 from palclient.environment import Environment, get_environment
 from palclient.errors import ConfigError, IniError, ServerNameError
 from palclient.flexnet_settings import find_outranking
 from palclient.formats.servername import parse_servername
+from tests.support.fixtures.user_settings import write_ini_file
 
 
 def no_config_directories(app: str) -> tuple[tuple[str, str], ...]:
@@ -436,3 +438,36 @@ def test_relative_config_directories_are_ignored(monkeypatch: pytest.MonkeyPatch
 def test_config_type_hints_can_be_resolved() -> None:
     """``Config.__module__`` is set to the package, so that must export the annotated types."""
     assert get_type_hints(Config)["servername"].__name__ == "ServerName"
+
+
+def write_site_ini(tmp_path, servername):
+    return write_ini_file(tmp_path / "site", f"[License]\nSERVERNAME={servername}\n".encode())
+
+
+@pytest.mark.usefixtures("settings_environ")
+def test_site_config_is_read_from_disk_on_each_call(tmp_path):
+    save_servername("27000@old")
+    user_config = find_servername()
+    assert find_site_config(user_config) is None
+
+    path = write_site_ini(tmp_path, "27000@new")
+    site_config = find_site_config(user_config)
+    assert str(site_config.servername) == "27000@new"
+    assert site_config.path == str(path)
+
+
+@pytest.mark.parametrize("servername", ["27000@old", "27000@OLD", "a;b", ""])
+@pytest.mark.usefixtures("settings_environ")
+def test_site_config_is_none_if_servername_is_same_or_invalid(tmp_path, servername):
+    save_servername("27000@old")
+    write_site_ini(tmp_path, servername)
+    assert find_site_config(find_servername()) is None
+
+
+@pytest.mark.usefixtures("settings_environ")
+def test_site_config_is_none_unless_user_file_overrides_it(tmp_path):
+    """The server comes from the application's file or an argument, not from the user's file."""
+    write_site_ini(tmp_path, "27000@new")
+    write_ini_file(tmp_path / "application", b"[License]\nSERVERNAME=27000@old\n", "palclient.ini")
+    assert find_site_config(find_servername()) is None
+    assert find_site_config(find_servername(servers="27000@old")) is None

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
+from palclient.errors import ConfigError
 from palclient.licenses.file.signing import (
     build_signed_payload,
     format_sign_value,
+    new_key,
     parse_sign_value,
+    read_key,
+    write_key,
 )
 from tests.support.license_parsing import (
     HEADER,
@@ -85,3 +91,32 @@ def test_damaged_signature_is_distinguished_from_foreign_format() -> None:
         == (b"", b"")
     )
     assert parse_sign_value("0123456789AB") is parse_sign_value("") is None
+
+
+@pytest.mark.parametrize(
+    "content", [b"", b"x", b"-----BEGIN PRIVATE KEY-----\nMC4\n-----END PRIVATE KEY-----\n"]
+)
+def test_key_file_errors_raise_config_error_with_file_name(
+    content: bytes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("bad.pem").write_bytes(content)
+    with pytest.raises(ConfigError, match=r"bad\.pem: not a private key"):
+        read_key("bad.pem")
+    with pytest.raises(ConfigError, match=r"nope\.pem: the key cannot be read"):
+        read_key("nope.pem")
+    # An existing file is never overwritten.
+    with pytest.raises(ConfigError, match=r"bad\.pem: the key cannot be written"):
+        write_key("bad.pem", new_key())
+
+
+def test_non_ed25519_key_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+    monkeypatch.chdir(tmp_path)
+    Path("x.pem").write_bytes(
+        X25519PrivateKey.generate().private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    )
+    with pytest.raises(ConfigError, match="not an Ed25519 key"):
+        read_key("x.pem")
