@@ -78,6 +78,7 @@ DOWNTIME_S = 5.0
 RECOVERY_TIMEOUT_S = 900.0
 
 RECONNECTS_PER_ROUND = 100
+HANDSHAKE_SAMPLES = 1_000
 
 # Checking the certificate would cost the load generator more than the server's whole handshake.
 CLIENT_TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -113,7 +114,7 @@ def _measure_handshake_cpu_s(key_type):
     server_tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server_tls.set_ecdh_curve(KEY_EXCHANGE)
     trustme.CA(key_type=key_type).issue_cert(HOST, key_type=key_type).configure_cert(server_tls)
-    return median(_handshake_cpu_s(CLIENT_TLS, server_tls) for _ in range(RECONNECTS_PER_ROUND))
+    return median(_handshake_cpu_s(CLIENT_TLS, server_tls) for _ in range(HANDSHAKE_SAMPLES))
 
 
 def _measure_reconnect_cpu_s(deployment, lease_ids):

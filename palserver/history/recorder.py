@@ -22,6 +22,8 @@ from palserver.state_dir.error_suppressor import ErrorSuppressor
 STEPS_PER_BATCH = 500
 """A batch blocks the event loop for a few milliseconds."""
 
+MAX_BATCH_PAUSE_S = 0.25
+
 Change = tuple[Record | None, int]
 """A record, and whether it was added to (1) or removed from (-1) the seat table."""
 
@@ -95,6 +97,7 @@ class UsageRecorder:
         Jobs are generators, which are advanced in batches to keep the event loop responsive.
         """
         steps = 0
+        batch_started_at = clock.elapsed_s()
         for _ in range(len(self._jobs)):
             # A concurrent flush may drain the queue while this one is suspended.
             while self._jobs:
@@ -106,7 +109,10 @@ class UsageRecorder:
                     break
                 steps = 0
                 self._write()
-                await asyncio.sleep(0)
+                # Pause for as long as the batch took. An etcd call takes dozens of loop iterations,
+                # so with a batch in each, a large site's master could not renew its etcd lease.
+                await asyncio.sleep(min(clock.elapsed_s() - batch_started_at, MAX_BATCH_PAUSE_S))
+                batch_started_at = clock.elapsed_s()
         self._write()
 
     def _now_s(self) -> float:
