@@ -3,13 +3,14 @@
 import asyncio
 from contextlib import closing, suppress
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from palserver import clock
 from palserver.history.denials import CountedEvent
 from palserver.history.file import HISTORY_FILE, HOSTS_FILE, read_rows
-from palserver.history.recorder import STEPS_PER_BATCH, UsageRecorder
+from palserver.history.recorder import MAX_BATCH_PAUSE_S, STEPS_PER_BATCH, UsageRecorder
 from palserver.history.usage_counter import ALL_USERS
 from palserver.model.clock_trust import ClockJumpMonitor
 from tests.support.seat_records import make_user_seat
@@ -64,3 +65,22 @@ def test_second_flush_completes_interrupted_flush(recorder, tmp_path, cancel_fir
 
     asyncio.run(flush_twice())
     assert sum(row.checkouts for row in read_rows(tmp_path)) == checkout_count
+
+
+@pytest.mark.parametrize("batch_s, pause_s", [(0.02, 0.02), (3600, MAX_BATCH_PAUSE_S)])
+def test_large_flush_pauses_after_each_batch(
+    recorder, virtual_clock, monkeypatch, batch_s, pause_s
+):
+    """The master needs the pauses to renew its etcd lease. A suspend must not prolong them."""
+
+    def take_time_to_write(_day):
+        virtual_clock.now_s += batch_s
+
+    recorder.user_history.on_add = take_time_to_write
+    sleep = AsyncMock()
+    monkeypatch.setattr(asyncio, "sleep", sleep)
+    recorder.record(changes=(), events=[CountedEvent("OUT", "F", user=None)] * 2 * STEPS_PER_BATCH)
+
+    asyncio.run(recorder.flush())
+
+    assert [call.args[0] for call in sleep.await_args_list] == [pause_s, pause_s]
