@@ -11,6 +11,7 @@ import json
 import random
 import sys
 from collections import Counter, defaultdict
+from contextlib import suppress
 from pathlib import Path
 from statistics import mean
 
@@ -60,14 +61,22 @@ def find_mutations(code):
 
 
 def sample_mutants(code_by_source, count, rng):
-    """Yield (source path, line, mutated code). Every mutable position is equally likely."""
+    """Return (source path, line, mutated code) tuples. Every position is equally likely."""
     mutations = defaultdict(list)
     for source, code in code_by_source.items():
         for position, operator, occurrence in find_mutations(code):
             mutations[source, position].append((operator, occurrence))
-    for source, position in sorted(rng.sample(sorted(mutations), min(count, len(mutations)))):
+    mutants = []
+    for source, position in rng.sample(sorted(mutations), len(mutations)):
         operator, occurrence = rng.choice(mutations[source, position])
-        yield source, position[0], mutate_code(code_by_source[source], operator, occurrence)
+        mutated_code = mutate_code(code_by_source[source], operator, occurrence)
+        # cosmic-ray mistakes the * before keyword-only parameters for an operator.
+        with suppress(SyntaxError):
+            ast.parse(mutated_code)
+            mutants.append((source, position[0], mutated_code))
+        if len(mutants) == count:
+            break
+    return sorted(mutants)
 
 
 def trace_tests(workspace, areas):
