@@ -68,3 +68,27 @@ def test_borrow_on_two_lines_reports_sharing_fields_of_both():
     master = DispatcherHarness(f"{line} DUP_GROUP=U\n{line} DUP_GROUP=H")
     master.checkout("a", count=2, for_s=DAY_S)
     assert master.last_response["shared_by"] == ["host", "user"]
+
+
+@pytest.mark.parametrize("elapsed_s, hours", [(DAY_S - 1, 48), (DAY_S, 24)])
+def test_reported_borrow_period_ignores_expired_line(elapsed_s, hours):
+    """The clock starts at 00:00 on the last day of the line that allows 48 hours."""
+    master = DispatcherHarness(
+        "INCREMENT A acme 1 permanent 1 BORROW=24\nINCREMENT A acme 1 1-jan-2030 1 BORROW=48"
+    )
+    master.advance(elapsed_s)
+    master.checkout("a")
+    assert master.last_response["borrow_limit_s"] == hours * 3600
+
+
+def test_grant_reports_license_expiry_and_vendor_string():
+    master = DispatcherHarness("FEATURE A acme 1 5-jan-2030 1 VENDOR_STRING=premium")
+    master.checkout("a")
+    assert master.last_response["license_expires"] == "2030-01-05"
+    assert master.last_response["vendor_string"] == "premium"
+
+
+def test_grant_recommends_renewal_after_third_of_ttl():
+    master = DispatcherHarness(ONE_SEAT, ttl_s=100)
+    master.checkout("a")
+    assert master.last_response["renew_s"] == pytest.approx(100 / 3)
