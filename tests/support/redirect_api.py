@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from palclient.redirect.plan import plan_redirect
-from palclient.redirect.results import FileOutcome, RedirectReport
+from palclient.redirect.results import FileChange, FileOutcome, RedirectReport
 
 OLD_TRIAD = "27000@old1,27000@old2,27000@old3"
 NEW_TRIAD = "27000@new1,27000@new2,27000@new3"
@@ -18,6 +18,12 @@ def write_ini(directory: Path, name: str = "x.ini", text: str | bytes = OLD_INI)
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_bytes(text if isinstance(text, bytes) else text.encode("latin-1"))
     return path
+
+
+def plan_change(path: Path, *, to: str = NEW_TRIAD, add: str | None = None) -> FileChange:
+    """Plan the redirect of one file that needs changing, and return its change."""
+    (change,) = plan_redirect(path, to=to, add=add).changes
+    return change
 
 
 def apply_redirect(*changed_paths: Path | str, **options: object) -> RedirectReport:

@@ -88,7 +88,15 @@ AREAS = {
         ["tests/unit/palclient/core", "tests/simulation/failover"],
     ),
     "redirect": Area(
-        ["palclient/redirect"], ["tests/unit/palclient/redirect", "tests/integration/redirect"]
+        ["palclient/redirect"],
+        [
+            "tests/unit/palclient/redirect",
+            "tests/unit/palclient/cli/redirect/test_path_lists.py",
+            "tests/unit/palclient/cli/redirect/test_registry.py",
+            "tests/unit/palclient/test_secrecy.py",
+            "tests/integration/redirect",
+            "tests/compat/test_legacy_names.py",
+        ],
     ),
     "handlers": Area(
         ["palserver/licensing/handlers"],

@@ -4,11 +4,18 @@ from __future__ import annotations
 
 import os
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from palclient.redirect.apply import apply_change
+from palclient.redirect.apply import (
+    apply_change,
+    check_readable,
+    clean_up_killed_change,
+    get_temp_file_name,
+    predict_outcome,
+)
 from palclient.redirect.plan import plan_redirect, plan_undo, undo_redirect
 from palclient.redirect.results import Status, Why
 from tests.support.privileges import NOBODY, as_nobody, change_owner, unprivileged_directory
@@ -17,6 +24,7 @@ from tests.support.redirect_api import (
     OLD_INI,
     OLD_TRIAD,
     apply_redirect,
+    plan_change,
     single_outcome,
     write_ini,
 )
@@ -181,3 +189,68 @@ def test_preserve_mtime_applies_to_redirect_and_undo(tmp_path: Path) -> None:
 
     apply_redirect(path)
     assert path.stat().st_mtime_ns != 10**18
+
+
+def test_file_created_after_planning_is_not_overwritten(tmp_path):
+    plan = plan_redirect(tmp_path / "new.ini", to=NEW_TRIAD, add="License")
+    path = write_ini(tmp_path, "new.ini", text="mine")
+    outcome = single_outcome(plan.apply())
+    assert outcome.why is Why.CHANGED_SINCE
+    assert "created" in outcome.reason
+    assert path.read_text() == "mine"
+
+
+@pytest.mark.parametrize("host", ["aaa", "bbb", "ccc", "ddd", "eee"])
+def test_value_edited_to_same_length_after_planning_is_not_overwritten(tmp_path, host):
+    """The planned byte edit still fits, so only the old content's digest reveals the edit."""
+    plan = plan_redirect(write_ini(tmp_path, text="[A]\nSERVERNAME=old"), to=NEW_TRIAD)
+    write_ini(tmp_path, text=f"[A]\nSERVERNAME={host}")
+    assert single_outcome(plan.apply()).why is Why.CHANGED_SINCE
+
+
+@pytest.mark.parametrize("links, expected_text", [(3, " 2 other"), (4, " 3 other")])
+def test_hard_link_warning_counts_only_other_links(tmp_path, links, expected_text):
+    change = replace(plan_change(write_ini(tmp_path)), links=links)
+    (warning,) = predict_outcome(change).warnings
+    assert expected_text in warning.message
+
+
+def test_preview_warns_about_change_that_is_likely_to_fail(tmp_path):
+    change = replace(plan_change(write_ini(tmp_path)), doubt="root owns it")
+    (warning,) = predict_outcome(change).warnings
+    assert "root owns it" in warning.message
+
+
+@needs_posix("modes")
+@pytest.mark.parametrize("mode, names_group", [(0o600, False), (0o640, True), (0o621, False)])
+def test_warning_about_private_file_names_mode_and_readers(tmp_path, mode, names_group):
+    path = write_ini(tmp_path)
+    path.chmod(mode)
+    (warning,) = check_readable(str(path))
+    assert f"{mode:04o}" in warning.message
+    assert ("group" in warning.message) is names_group
+    assert (warning.line, warning.column) == (1, 1)
+
+
+@pytest.mark.parametrize(
+    "servername, was_written",
+    [(NEW_TRIAD, True), (OLD_TRIAD, False), *((host, None) for host in "abcdef")],
+)
+def test_cleanup_detects_from_content_whether_change_was_written(tmp_path, servername, was_written):
+    """The result is None if the file has neither the old nor the new content."""
+    change = plan_change(write_ini(tmp_path))
+    write_ini(tmp_path, text=OLD_INI.replace(OLD_TRIAD, servername))
+    assert clean_up_killed_change(change, run_id="ab") is was_written
+
+
+def test_cleanup_returns_none_for_unreadable_target(tmp_path):
+    path = tmp_path / "new.ini"
+    change = plan_change(path, add="License")
+    path.mkdir()
+    assert clean_up_killed_change(change, run_id="ab") is None
+
+
+def test_temp_file_name_is_stable_across_releases(tmp_path):
+    """A later release must find the temporary files of a killed run."""
+    change = replace(plan_change(write_ini(tmp_path)), target="abc")
+    assert get_temp_file_name(change, run_id="01") == ".palclient-01-ba7816bf8f01.tmp"

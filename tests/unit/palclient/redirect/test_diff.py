@@ -9,7 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from palclient.formats.ini import read_ini
+from palclient.redirect.diff import format_diff
 from palclient.redirect.plan import plan_redirect
+from palclient.redirect.results import Splice, apply_splices
 from tests.support.redirect_api import NEW_TRIAD, OLD_TRIAD, write_ini
 
 LINE_END = re.compile(r"\r\n|\r|\n")
@@ -89,3 +92,29 @@ def test_diff_escapes_control_characters(tmp_path: Path) -> None:
     assert all(
         char.isprintable() or char == "\n" for char in plan_redirect(path, to=NEW_TRIAD).diff()
     )
+
+
+@pytest.mark.parametrize("encoding", ["ascii", "utf-16-le"])
+@pytest.mark.parametrize("newline", ["\n", "\r\n", "\r", "\n\n", "\r\r\n"])
+@pytest.mark.parametrize("replacement", ["A", "z", "A\nB"])
+def test_hunks_match_difflib_wherever_lines_are_replaced(encoding, newline, replacement):
+    """The file has one letter per line, and one or two of the letters are replaced."""
+    bom = "" if encoding == "ascii" else "\ufeff"
+    old_text = newline + newline.join("abcdefghijklmnop")
+    raw = (bom + old_text).encode(encoding)
+
+    for letters in ("a", "c", "f", "g", "m", "p", "bd", "bo", "fi"):
+        splices = [
+            Splice(start=raw.index(old), old=old, new=replacement.encode(encoding))
+            for old in (letter.encode(encoding) for letter in letters)
+        ]
+        diff = format_diff(read_ini(raw), apply_splices(raw, splices), splices)
+
+        new_text = re.sub(f"[{letters}]", replacement, old_text)
+        _, _, *expected = unified_diff(old_text.splitlines(), new_text.splitlines(), lineterm="")
+        assert diff.splitlines() == expected, letters
+
+
+def test_diff_is_empty_if_only_line_ending_changes():
+    splice = Splice(start=3, old=b"\n", new=b"\r\n")
+    assert not format_diff(read_ini(b"[A]\n"), b"[A]\r\n", [splice])

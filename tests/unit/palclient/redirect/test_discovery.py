@@ -11,8 +11,15 @@ from unittest.mock import Mock
 
 import pytest
 
-from palclient.redirect.discovery import CandidatePath, get_host_or_directory, is_unc, visit_path
+from palclient.redirect.discovery import (
+    CandidatePath,
+    DiscoveredPath,
+    get_host_or_directory,
+    is_unc,
+    visit_path,
+)
 from palclient.redirect.plan import plan_redirect
+from palclient.redirect.request import ServerNameEditOptions
 from palclient.redirect.results import RedirectReport, Status, Why
 from tests.support.privileges import as_nobody, unprivileged_directory
 from tests.support.redirect_api import NEW_TRIAD, OLD_INI, apply_redirect, write_ini
@@ -218,3 +225,63 @@ def test_junction_is_not_searched_but_other_reparse_points_are(
 
     assert ("below" in [candidate.path for candidate in result.candidates]) is is_searched
     assert result.links == (() if is_searched else ("below",))
+
+
+@pytest.mark.parametrize(
+    "path, host", [(r"\\?\UNC\pc7", "pc7"), (r"\\.\UNC\pc7\c$", "pc7"), (r"\\pc7\c$", "pc7")]
+)
+def test_short_unc_path_is_grouped_by_host(path, host):
+    assert get_host_or_directory(path) == host
+
+
+@pytest.mark.parametrize(
+    "parts, is_tree", [((), False), (("*",), False), (("**", "a"), True), (("a", "**"), False)]
+)
+def test_candidate_is_tree_only_if_pattern_starts_with_double_star(parts, is_tree):
+    assert CandidatePath(order=0, path="pcs", parts=parts).is_tree is is_tree
+
+
+@pytest.mark.parametrize(
+    "pattern, directory, parts",
+    [
+        ("/*.ini", os.sep, ("*.ini",)),
+        ("*.ini", "", ("*.ini",)),
+        ("a/b//*/c/", str(Path("a/b")), ("*", "c")),
+        pytest.param(r"a\b*", "", (r"a\b*",), marks=needs_posix("backslashes in file names")),
+    ],
+)
+def test_glob_is_split_before_first_wildcard_component(pattern, directory, parts):
+    argument = CandidatePath(order=0, path=pattern, is_explicit=True)
+    (candidate,) = visit_path(argument, ServerNameEditOptions()).candidates
+    assert (candidate.path, candidate.parts) == (directory, parts)
+
+
+def test_glob_ignores_files_and_directories_that_lack_literal_name(tmp_path):
+    write_sample_tree(tmp_path)
+    results = plan_redirect(tmp_path / "*" / "c.ini", to=NEW_TRIAD).results
+    assert [Path(result.path) for result in results] == [tmp_path / "sub" / "c.ini"]
+
+
+def test_recursive_glob_descends_into_directory_matched_by_wildcard(tmp_path):
+    write_sample_tree(tmp_path)
+    results = plan_redirect(tmp_path / "**" / "de*" / "*", to=NEW_TRIAD).results
+    assert [Path(result.path).name for result in results] == ["d.Ini"]
+
+
+@pytest.mark.parametrize("ini_names, expected_text", [([], "*.ini"), (["cam.ini"], "cam.ini")])
+def test_outcome_of_empty_directory_names_files_searched_for(tmp_path, ini_names, expected_text):
+    (outcome,) = plan_redirect(tmp_path, to=NEW_TRIAD, ini_names=ini_names).outcomes
+    assert expected_text in outcome.reason
+
+
+@pytest.mark.parametrize("name", ["existing.cfg", "missing.ini"])
+def test_retried_search_result_is_filtered_by_ini_name(tmp_path, name):
+    write_ini(tmp_path, "existing.cfg")
+    plan = plan_redirect(DiscoveredPath(tmp_path / name), to=NEW_TRIAD, ini_names="cam.ini")
+    assert [outcome.why for outcome in plan.outcomes] == [Why.UNRELATED]
+
+
+@pytest.mark.parametrize("name", ["a\0b.ini", "a\0b/*.ini"])
+def test_path_with_nul_character_fails_without_raising(tmp_path, name):
+    (outcome,) = plan_redirect(tmp_path / name, to=NEW_TRIAD).outcomes
+    assert outcome.status is Status.FAILED

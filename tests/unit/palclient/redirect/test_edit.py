@@ -7,15 +7,18 @@ from pathlib import Path
 
 import pytest
 
+from palclient.redirect.discovery import DiscoveredPath
 from palclient.redirect.plan import undo_redirect
 from palclient.redirect.results import Status, Why
 from tests.support.redirect_api import (
     NEW_TRIAD,
     OLD_TRIAD,
     apply_redirect,
+    plan_change,
     single_outcome,
     write_ini,
 )
+from tests.support.systems import needs_posix
 
 
 @pytest.mark.parametrize("quote", ["", '"', "'"])
@@ -245,3 +248,56 @@ def test_add_creates_missing_file_and_undo_deletes_it(tmp_path: Path) -> None:
     assert not path.exists()
     # A second undo has nothing to do.
     assert single_outcome(undo_redirect(report.journal or "")).status is Status.RIGHT
+
+
+@pytest.mark.parametrize(
+    "text, line", [("", 2), ("[License]", 2), ("[A]\n[License]\nk=1\n", 3), ("[A]\r\nk=1", 4)]
+)
+def test_add_reports_line_of_inserted_servername(tmp_path, text, line):
+    assert plan_change(write_ini(tmp_path, text=text), add="License").line == line
+
+
+@pytest.mark.parametrize(
+    "text, insertion",
+    [
+        ("; comment\r\n", b"[B]\r\nSERVERNAME=@n\r\n"),
+        ("; comment\n", b"[B]\nSERVERNAME=@n\n"),
+        ("; comment\r\n[A]\n", b"[B]\nSERVERNAME=@n\n"),
+        ("[B]\r", b"SERVERNAME=@n\r"),
+        (b"\xef\xbb\xbf\n[B]\n", b"SERVERNAME=@n\n"),
+    ],
+)
+def test_add_uses_line_ending_of_section_header_or_else_of_file(tmp_path, text, insertion):
+    (splice,) = plan_change(write_ini(tmp_path, text=text), to="@n", add="B").splices
+    assert splice.new == insertion
+
+
+@pytest.mark.parametrize(
+    "path_type, status", [(str, Status.CHANGED), (DiscoveredPath, Status.SKIPPED)]
+)
+def test_add_creates_third_party_file_only_if_user_named_it(tmp_path, path_type, status):
+    report = apply_redirect(path_type(tmp_path / "odbc.ini"), add="License")
+    assert single_outcome(report).status is status
+
+
+@pytest.mark.parametrize("value, column", [("1@ab ;old", 17), ("1@abcde;old one", 19)])
+def test_inline_comment_warning_points_at_semicolon(tmp_path, value, column):
+    (warning,) = plan_change(write_ini(tmp_path, text=f"[A]\nSERVERNAME={value}")).warnings
+    assert (warning.line, warning.column) == (2, column)
+
+
+def test_list_that_starts_with_bare_host_gets_no_comment_warning(tmp_path):
+    assert plan_change(write_ini(tmp_path, text="[A]\nSERVERNAME=a; 1@b")).warnings == ()
+
+
+def test_section_header_directly_after_utf8_bom_gets_warning(tmp_path):
+    """Windows does not recognize such a header."""
+    assert plan_change(write_ini(tmp_path, text="\ufeff[A]\nSERVERNAME=1@a".encode())).warnings
+
+
+@needs_posix("symbolic links")
+@pytest.mark.parametrize("link_name", ["a.ini", "z.ini"])
+def test_change_through_symlink_targets_real_file(tmp_path, link_name):
+    real_file = write_ini(tmp_path, "real.ini")
+    (tmp_path / link_name).symlink_to(real_file)
+    assert plan_change(tmp_path / link_name).target == str(real_file)

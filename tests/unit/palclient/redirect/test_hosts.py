@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from palclient.errors import ConfigError
-from palclient.redirect.hosts import matches_host_pattern
+from palclient.redirect.hosts import contains_host, matches_host_pattern
 from tests.support.redirect_api import apply_redirect, write_ini
 
 
@@ -68,3 +68,17 @@ def test_wildcard_matches_short_host_name_but_not_first_octet() -> None:
     """An IP address has no short form, so "*2" must not match the 192 of 192.0.2.7."""
     assert matches_host_pattern("27000@lic2.corp.example", "*2")
     assert not matches_host_pattern("27000@192.0.2.7", "*2")
+
+
+@pytest.mark.parametrize(
+    "text, host, expected",
+    [
+        ("use LIC1.other.example", "lic1.corp.example", True),
+        ("use lic10.corp.example", "lic1.corp.example", False),
+        ("use 192.0.2.7", "192.0.2.7", True),
+        ("use 192.0.2.8", "192.0.2.7", False),
+        ("use [2001:db8::7]", "2001:db8::7", True),
+    ],
+)
+def test_text_search_ignores_domain_but_needs_whole_ip_address(text, host, expected):
+    assert contains_host(text, host) is expected

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from palclient.atomic_write import WriteOptions
 from palclient.errors import ConfigError, ServerNameError
-from palclient.redirect.plan import plan_redirect, undo_redirect
+from palclient.redirect.plan import make_ini, plan_redirect, plan_undo, undo_redirect
 from palclient.redirect.results import RedirectInterrupted, Status, Why
 from palclient.redirect.run_history import clean_up_killed_runs, list_runs
 from tests.support.privileges import as_nobody, make_named_pipe, unprivileged_directory
@@ -206,3 +207,41 @@ def test_interrupted_report_marks_exactly_written_files_as_changed(tmp_path: Pat
     reported = [(outcome.path, outcome.status is Status.CHANGED) for outcome in outcomes]
     on_disk = [(str(path), "new" in path.read_text()) for path in tmp_path.rglob("*.ini")]
     assert reported == sorted(on_disk)
+
+
+@pytest.mark.parametrize("port", [1, 65535])
+def test_lowest_and_highest_ports_are_accepted(tmp_path, port):
+    (change,) = plan_redirect(write_ini(tmp_path), port=port).changes
+    assert change.new.startswith(f"{port}@")
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        {"port": -1},
+        {"port": 65536},
+        {"port": 1, "add": "A"},
+        {"to": NEW_TRIAD, "add": " "},
+        {"to": NEW_TRIAD, "add": "a\nb"},
+    ],
+)
+def test_invalid_port_or_section_is_rejected_even_without_files(arguments):
+    with pytest.raises(ConfigError):
+        plan_redirect([], **arguments)
+
+
+def test_redirect_and_undo_keep_group_but_not_mtime_by_default(tmp_path):
+    expected = WriteOptions(allow_group_change=False, preserve_mtime=False)
+    plan = plan_redirect(write_ini(tmp_path), to=NEW_TRIAD)
+    assert plan.options == expected
+    assert plan_undo(plan.apply().journal).options == expected
+
+
+@pytest.mark.parametrize("name", ["absent", "unknown"])
+def test_plan_raises_attribute_error_for_unknown_name(name):
+    assert not hasattr(plan_redirect([], to=NEW_TRIAD), name)
+
+
+def test_make_ini_rejects_path_with_nul_character(tmp_path):
+    with pytest.raises(ConfigError):
+        make_ini(tmp_path / "a\0b.ini", NEW_TRIAD)

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from palclient.formats.servername import parse_servername
+from palclient.redirect.request import ServerNameEditOptions
 from palclient.redirect.results import Status, Why
 from tests.support.redirect_api import NEW_TRIAD, OLD_TRIAD, apply_redirect, write_ini
 
@@ -55,3 +56,19 @@ def test_only_from_compares_values_as_normalized_text(
         write_ini(tmp_path, text=f"[A]\nSERVERNAME={value}\n"), only_from=[old_value]
     )
     assert report.matched_any is should_match
+
+
+@pytest.mark.parametrize(
+    "old_values, value, expected",
+    [
+        ({"1@old", "1@new"}, "1@old", True),
+        ({"1@old", "1@new"}, "1@new", True),
+        ({"1@old", "1@new"}, "1@other", False),
+        ({"1@old"}, "1@old", True),
+        ({"1@new"}, "1@new", False),
+    ],
+)
+def test_value_is_selected_only_if_from_option_was_given(old_values, value, expected):
+    """Without ``--from``, ``old_values`` has only the new value, which selects nothing."""
+    options = ServerNameEditOptions(to=parse_servername("1@new"), old_values=frozenset(old_values))
+    assert options.selects_value(value) is expected

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
@@ -212,3 +213,85 @@ def test_active_run_is_neither_cleaned_up_nor_undone(tmp_path: Path) -> None:
         with pytest.raises(ConfigError, match="still in progress"):
             undo_redirect(journal_path)
         assert temp_file.exists()
+
+
+@pytest.mark.parametrize(
+    "event, written_count, state",
+    [
+        ("ended", 3, "complete"),
+        ("ended", 2, "incomplete"),
+        ("ended", 1, "incomplete"),
+        ("interrupted", 2, "interrupted"),
+        ("undoing", 0, "partly undone"),
+        ("undone", 2, "partly undone"),
+        ("undone", 3, "undone"),
+    ],
+)
+def test_listed_state_and_counts_follow_last_journal_event(tmp_path, event, written_count, state):
+    for number in range(3):
+        write_ini(tmp_path, f"{number}.ini")
+    journal = Path(apply_redirect(tmp_path).journal)
+    # Keep the header, the three changes and one outcome, as if the disk had been full after that.
+    lines = journal.read_text().splitlines()[:5]
+    lines.append(json.dumps({"event": event, "written": written_count, "files": 3, "unsure": []}))
+    journal.write_text("\n".join(lines) + "\n")
+
+    (run,) = list_runs()
+
+    assert (run.state, run.written, run.files) == (state, written_count, 3)
+
+
+def test_runs_are_listed_newest_first(tmp_path):
+    """The name of a journal starts with its date."""
+    for year in (2021, 2022, 2020):
+        plan = plan_redirect(write_ini(tmp_path), to=NEW_TRIAD)
+        plan.apply(journal=get_journal_directory() / f"{year}.jsonl")
+    assert [Path(run.journal).stem for run in list_runs()] == ["2022", "2021", "2020"]
+
+
+def test_cleanup_counts_files_that_killed_undo_had_restored(tmp_path):
+    journal = new_journal_path("ab")
+    paths = [write_ini(tmp_path, f"{number}.ini") for number in range(3)]
+    for servername in ("1@first", "1@second"):
+        plan_redirect(paths, to=servername).apply(journal=journal)
+    # Simulate a kill after one restored file, by discarding the end record that close() writes.
+    UndoJournal.reopen(journal, file_count=3).close()
+    *lines, _ = Path(journal).read_bytes().splitlines(keepends=True)
+    Path(journal).write_bytes(b"".join(lines))
+    paths[0].write_bytes(OLD_INI.encode())
+
+    (run,) = clean_up_killed_runs()
+
+    assert (run.state, run.written, run.files) == ("partly undone", 1, 3)
+    assert len(undo_redirect(journal).of(Status.CHANGED)) == 2
+
+
+def test_second_cleanup_removes_temp_files_of_all_timed_out_changes(tmp_path, monkeypatch):
+    for number in range(3):
+        write_ini(tmp_path, f"{number}.ini")
+    simulate_killed_run(tmp_path, tmp_path / "journal", written=2)
+    timeout = FileOutcome(path="x", status=Status.FAILED, why=Why.SILENT)
+    with monkeypatch.context() as patch:
+        patch.setattr(run_history, "clean_up_killed_change", lambda *_: timeout)
+        clean_up_killed_runs()
+
+    clean_up_killed_runs()
+
+    assert not list(tmp_path.glob(".palclient-*"))
+    assert [(run.written, run.files) for run in list_runs()] == [(2, 3)]
+
+
+@pytest.mark.parametrize("name", ["missing", "a\0b"])
+def test_cleanup_ignores_pointer_to_missing_or_invalid_journal_path(tmp_path, name):
+    write_ini(get_journal_directory(), "run.path", text=bytes(tmp_path / name))
+    assert clean_up_killed_runs() == ()
+
+
+@pytest.mark.parametrize("restored_count", [0, 1, 3])
+def test_listed_undo_excludes_files_that_were_already_restored(tmp_path, restored_count):
+    paths = [write_ini(tmp_path, f"{number}.ini") for number in range(4)]
+    journal = apply_redirect(*paths).journal
+    for path in paths[:restored_count]:
+        path.write_bytes(OLD_INI.encode())
+    undo_redirect(journal)
+    assert [(run.state, run.files) for run in list_runs()] == [("undone", 4 - restored_count)]

@@ -465,3 +465,30 @@ def test_summary_lists_every_skipped_file_that_matches_from_host(run_redirect):
     _, out, _ = run_redirect("--from-host", "lic1", "pc")
     assert [number for number in range(25) if f"selected{number}.ini: " not in out] == []
     assert "skipped: 5 more: " in out  # only 20 of the 25 other files are listed
+
+
+@pytest.mark.parametrize("filters, reported_value", [({}, "db1"), ({"from_host": "lic*"}, "lic1")])
+def test_unrelated_file_is_reported_with_first_entry_matching_filter(filters, reported_value):
+    write_pc_files({"odbc.ini": "[A]\nServerName=db1\n[B]\nServerName=lic1\n[C]\nServerName=lic2"})
+    (outcome,) = plan_redirect("pc", to=NEW_TRIAD, **filters).outcomes
+    assert outcome.old == reported_value
+
+
+@pytest.mark.parametrize(
+    "name, text, why",
+    [
+        ("app.ini", "[A]\nServerName=a\n[B]\nServerName=a", Why.OTHER_SERVERNAME),
+        ("app.ini", "[A]\nServerName=a\n[B]\nServerName=b\n[C]\nServerName=c", Why.UNRELATED),
+        ("odbc.ini", "lic1\0\1", Why.UNRELATED),
+        ("odbc.ini", "[A]", Why.NO_SERVERNAME),
+    ],
+)
+def test_file_without_matching_entry_is_skipped_with_specific_reason(name, text, why):
+    write_pc_files({name: text})
+    (outcome,) = plan_redirect("pc", to=NEW_TRIAD, from_host="lic1").outcomes
+    assert outcome.why is why
+
+
+def test_only_entry_of_palclient_ini_is_changed_without_warning():
+    """The file name outweighs the section name, which suggests a database."""
+    assert classify_file("[Database]\nSERVERNAME=lic1", name="palclient.ini") == "changed"

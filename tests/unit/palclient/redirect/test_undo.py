@@ -138,3 +138,46 @@ def test_undo_with_tampered_journal_leaves_file_unchanged(
 
     assert single_outcome(undo_redirect(journal)).why is Why.CHANGED_SINCE
     assert path.read_bytes() == OLD_INI.replace(OLD_TRIAD, NEW_TRIAD).encode()
+
+
+def test_undo_of_several_runs_reports_latest_and_original_values(tmp_path):
+    path = write_ini(tmp_path)
+    for servername in ("1@first", "1@second", "1@third"):
+        plan_redirect(path, to=servername).apply(journal=tmp_path / "journal")
+    outcome = single_outcome(undo_redirect(tmp_path / "journal"))
+    assert (outcome.old, outcome.new) == ("1@third", OLD_TRIAD)
+
+
+@pytest.mark.parametrize("first, second", [("1@a", "1@bb"), ("1@bb", "1@a")])
+def test_undo_restores_file_that_lacks_change_of_last_run(tmp_path, first, second):
+    path = write_ini(tmp_path)
+    for servername in (first, second):
+        plan_redirect(path, to=servername).apply(journal=tmp_path / "journal")
+    write_ini(tmp_path, text=OLD_INI.replace(OLD_TRIAD, first))
+    undo_redirect(tmp_path / "journal")
+    assert path.read_bytes() == OLD_INI.encode()
+
+
+@pytest.mark.parametrize("original, edited", [("1@a", "1@b"), ("1@b", "1@a")])
+def test_undo_skips_file_whose_servername_was_edited_between_runs(tmp_path, original, edited):
+    for servername in (original, edited):
+        path = write_ini(tmp_path, text=f"[A]\nSERVERNAME={servername}")
+        plan_redirect(path, to=NEW_TRIAD).apply(journal=tmp_path / "journal")
+    (outcome,) = plan_undo(tmp_path / "journal").outcomes
+    assert outcome.why is Why.CHANGED_SINCE
+
+
+def test_undo_removes_temp_file_even_if_nothing_needs_restoring(tmp_path):
+    plan = plan_redirect(write_ini(tmp_path), to=NEW_TRIAD)
+    journal = plan.apply().journal
+    write_ini(tmp_path, text=OLD_INI)
+    temp_file = write_ini(tmp_path, get_temp_file_name(plan.changes[0], plan.run))
+    undo_redirect(journal)
+    assert not temp_file.exists()
+
+
+def test_planned_undo_succeeds_even_if_journal_has_been_deleted(tmp_path):
+    journal = Path(apply_redirect(write_ini(tmp_path)).journal)
+    plan = plan_undo(journal)
+    journal.unlink()
+    assert single_outcome(plan.apply()).status is Status.CHANGED

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import sys
 import tracemalloc
+from io import BytesIO
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -15,12 +18,14 @@ from palclient import cli
 from palclient.cli.exit_codes import ExitCode
 from palclient.errors import ConfigError
 from palclient.platforms.files import try_lock
+from palclient.redirect import undo_journal
+from palclient.redirect.journal_reader import read_journal
 from palclient.redirect.plan import plan_redirect, undo_redirect
 from palclient.redirect.results import Status
 from palclient.redirect.run_history import clean_up_killed_runs, list_runs, register_run
-from palclient.redirect.undo_journal import UndoJournal
+from palclient.redirect.undo_journal import UndoJournal, get_journal_directory, seek_end
 from tests.support.privileges import file_size_limit
-from tests.support.redirect_api import NEW_TRIAD, OLD_INI, write_ini
+from tests.support.redirect_api import NEW_TRIAD, OLD_INI, plan_change, write_ini
 from tests.support.systems import needs_posix
 
 
@@ -224,3 +229,84 @@ def test_full_disk_while_writing_journal_aborts_before_any_change(tmp_path: Path
         plan.apply(journal=tmp_path / "journal")
     assert not (tmp_path / "journal").exists()
     assert {path.read_bytes() for path in tmp_path.glob("*.ini")} == {OLD_INI.encode()}
+
+
+@pytest.mark.parametrize(
+    "platform, variables, parent",
+    [
+        ("win32", {}, "home/AppData/Local"),
+        ("win32", {"LOCALAPPDATA": "custom"}, "custom"),
+        ("darwin", {"XDG_STATE_HOME": "custom"}, "home/Library/Application Support"),
+        ("linux", {}, "home/.local/state"),
+        ("linux", {"XDG_STATE_HOME": "custom"}, "custom"),
+        ("aix", {}, "home/.local/state"),
+    ],
+)
+def test_journal_directory_follows_platform_convention(monkeypatch, platform, variables, parent):
+    monkeypatch.setattr(undo_journal, "sys", SimpleNamespace(platform=platform))
+    monkeypatch.setattr(Path, "home", lambda: Path("home"))
+    for name in ("LOCALAPPDATA", "XDG_STATE_HOME"):
+        monkeypatch.setenv(name, variables.get(name, ""))
+    assert get_journal_directory() == Path(parent, "palclient", "redirect")
+
+
+@pytest.mark.parametrize("platform, variable", [("win32", "LOCALAPPDATA"), ("darwin", "HOME")])
+def test_missing_home_error_names_variable_to_set(monkeypatch, platform, variable):
+    monkeypatch.setattr(undo_journal, "sys", SimpleNamespace(platform=platform))
+    monkeypatch.setattr(Path, "home", Mock(side_effect=RuntimeError))
+    monkeypatch.delenv("LOCALAPPDATA")
+    with pytest.raises(ConfigError, match=variable):
+        get_journal_directory()
+
+
+@needs_posix("modes")
+def test_default_journal_directory_is_private(tmp_path):
+    plan_redirect(write_ini(tmp_path), to=NEW_TRIAD).apply()
+    assert get_journal_directory().stat().st_mode & 0o777 == 0o700
+
+
+@pytest.mark.parametrize("name", ["archive", "undo"])
+def test_custom_journal_path_creates_only_its_own_directory(tmp_path, state_directory, name):
+    plan_redirect(write_ini(tmp_path), to=NEW_TRIAD).apply(
+        journal=state_directory / name / "journal"
+    )
+    assert [path.name for path in state_directory.iterdir()] == [name]
+
+
+def test_journal_path_with_nul_character_is_rejected(tmp_path):
+    with pytest.raises(ConfigError):
+        UndoJournal.create(str(tmp_path / "a\0b"), run_id="ab", changes=[])
+
+
+@pytest.mark.parametrize("is_undo, warning_count", [(False, 1), (True, 0)])
+def test_failed_journal_write_gives_warning_except_during_undo(is_undo, warning_count):
+    file = Mock(closed=False, write=Mock(side_effect=OSError(errno.ENOSPC, "Disk full")))
+    warnings = UndoJournal("run.jsonl", file, file_count=1, is_undo=is_undo).close()
+    assert len(warnings) == warning_count
+    assert all("run.jsonl" in warning and "Disk full" in warning for warning in warnings)
+
+
+def test_appended_run_keeps_run_id_and_counts_changes_of_both_runs(tmp_path):
+    path = str(tmp_path / "journal")
+    change = plan_change(write_ini(tmp_path))
+    UndoJournal.create(path, run_id="ab", changes=[change] * 3).close()
+
+    journal = UndoJournal.create(path, run_id="cd", changes=[change] * 2)
+    journal.record_start(4)
+    journal.close()
+
+    end_record = read_journal(path).event
+    assert journal.run == "ab"
+    assert end_record["files"] == 5
+    assert end_record["unsure"] == [4]  # started, but never finished
+
+
+@pytest.mark.parametrize(
+    "content, expected",
+    [(b"", b""), (b"half", b""), (b"one\n", b"one\n"), (b"ab\nhalf line", b"ab\n")],
+)
+def test_seek_end_removes_incomplete_last_line(content, expected):
+    file = BytesIO(content)
+    seek_end(file)
+    assert file.getvalue() == expected
+    assert file.tell() == len(expected)

@@ -157,3 +157,69 @@ def test_job_exception_propagates_to_caller_of_results():
 
     with pytest.raises(KeyError):
         list(make_pool(work, "a").results())
+
+
+def test_workers_are_daemon_threads_that_exit_after_last_result():
+    """A worker that hangs on an offline share must not keep the process alive."""
+    threads = dict(make_pool(lambda *_: threading.current_thread(), tasks="abc").results())
+    for thread in threads.values():
+        thread.join(WAIT_TIMEOUT_S)
+        assert thread.daemon
+        assert not thread.is_alive()
+
+
+def test_closing_results_waits_for_running_job_and_skips_queued_tasks():
+    slow_job_started = threading.Event()
+    finished = []
+
+    def work(task, is_wanted):
+        if task == "slow":
+            slow_job_started.set()
+            wait_until(lambda: not is_wanted(), "the pool is closed")
+            sleep(0.02)
+        finished.append(task)
+
+    results = make_pool(work, ["fast", "slow", "queued"], jobs=1).results()
+    next(results)
+    slow_job_started.wait(WAIT_TIMEOUT_S)
+    results.close()
+
+    assert finished == ["fast", "slow"]
+
+
+def test_completed_job_resets_consecutive_timeouts_of_its_group(hang):
+    def work(task, _):
+        if task == "hangs":
+            hang()
+        return "completed"
+
+    # Add one task at a time, so that each starts after the previous result has been counted.
+    tasks = ["hangs", "responds"] * MAX_CONSECUTIVE_TIMEOUTS
+    pool = make_pool(work, [tasks.pop(0)], group_of=lambda _: "pc1")
+    for task, result in pool.results():
+        assert result == (TimeoutResult(was_attempted=True) if task == "hangs" else "completed")
+        if tasks:
+            pool.add(tasks.pop(0))
+
+
+def test_stalled_job_frees_its_slot_but_may_finish_before_timeout(hang, monkeypatch):
+    """The pool runs one job at a time, and the first can finish only after the second starts."""
+    monkeypatch.setattr(worker_pool, "STALL_THRESHOLD_S", 0.01)
+    second_started = threading.Event()
+
+    def work(task, _):
+        if task == "first":
+            hang(until=second_started)
+        else:
+            second_started.set()
+        return second_started.is_set()
+
+    pool = make_pool(work, ["first", "second"], jobs=1, timeout_s=WAIT_TIMEOUT_S)
+    assert dict(pool.results()) == {"first": True, "second": True}
+
+
+def test_queued_task_waits_one_timeout_for_thread_to_become_free(hang):
+    """The only thread hangs for one timeout, and the queued task is given up after another."""
+    started_at = monotonic()
+    list(make_pool(lambda *_: hang(), tasks="ab", threads_limit=1, timeout_s=0.15).results())
+    assert monotonic() - started_at > 0.25
