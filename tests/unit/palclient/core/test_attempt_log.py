@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from palclient.core.attempt_log import MAX_MERGED_ATTEMPTS, MAX_RECENT_ATTEMPTS, FailedAttemptLog
 from tests.support.core_factories import checkout_expecting_unavailable, make_probe, make_triad
 from tests.support.simulated.scripted_triad import ScriptedTriad, down
@@ -68,3 +70,12 @@ def test_error_after_15_minutes_of_retries_counts_every_request() -> None:
         f"asked {len(triad.request_times(role))} times" in str(error)
         for role in ("primary", "secondary", "tertiary")
     )
+
+
+@pytest.mark.parametrize("durations_s", [(1.0, 5.0), (5.0, 1.0)])
+def test_merged_entry_keeps_longest_duration(durations_s):
+    log = FailedAttemptLog()
+    for took_s in durations_s:
+        log.add(make_probe("lic2", "timed out", took_s=took_s))
+    merged, *_ = log_refused_connections(MAX_RECENT_ATTEMPTS, log).probes()
+    assert merged.took_s == max(durations_s)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from palclient.core.batch_size import (
     INITIAL_SUCCESS_THRESHOLD,
     MAX_SUCCESS_THRESHOLD,
@@ -9,7 +11,7 @@ from palclient.core.batch_size import (
     UNLIMITED,
     AdaptiveBatchSize,
 )
-from palclient.core.protocol import MAX_IDS
+from palclient.core.protocol import MAX_IDS, CheckinRequest, RenewRequest
 
 
 def after_successes(batch: AdaptiveBatchSize, count: int) -> AdaptiveBatchSize:
@@ -58,3 +60,37 @@ def test_timeout_at_previously_working_size_reduces_limit() -> None:
 def test_late_response_to_large_batch_removes_limit() -> None:
     """The response shows that the timeout was caused by the server, not by the batch's size."""
     assert UNLIMITED.after_timeout(40).after_response(40) is UNLIMITED
+
+
+@pytest.mark.parametrize(
+    "request_class, limit, expected_size",
+    [
+        (RenewRequest, 20, 20),
+        (CheckinRequest, MAX_IDS, 50),
+        (CheckinRequest, 20, SINGLE_PACKET_BATCH_SIZE),
+        (CheckinRequest, 2, 2),
+    ],
+)
+def test_reduced_limit_truncates_renewal_and_fits_checkin_in_one_packet(
+    request_class, limit, expected_size
+):
+    request = request_class(ids=tuple(f"id-{number}" for number in range(50)))
+    assert AdaptiveBatchSize(limit=limit).next_batch(request).ids == request.ids[:expected_size]
+
+
+@pytest.mark.parametrize(
+    "limit, last_good_limit, size, expected",
+    [(MAX_IDS, 0, 41, 20), (7, 0, 7, 3), (40, 20, 6, 3), (40, 20, 21, 20)],
+)
+def test_timeout_restores_smaller_working_limit_or_halves_size(
+    limit, last_good_limit, size, expected
+):
+    batch = AdaptiveBatchSize(limit=limit, last_good_limit=last_good_limit)
+    assert batch.after_timeout(size).limit == expected
+
+
+def test_single_packet_limit_lasts_until_full_request_has_been_sent():
+    batch = UNLIMITED.after_timeout(40).after_timeout(20)
+    batch_count = MAX_IDS // SINGLE_PACKET_BATCH_SIZE
+    assert after_successes(batch, batch_count - 1).limit == SINGLE_PACKET_BATCH_SIZE
+    assert after_successes(batch, batch_count).limit == 2 * SINGLE_PACKET_BATCH_SIZE

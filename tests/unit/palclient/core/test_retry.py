@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 from decimal import Decimal
 from fractions import Fraction
+from unittest.mock import Mock, patch
 
 import pytest
 import tenacity
@@ -134,3 +135,22 @@ def test_invalid_wait_strategy_is_rejected_immediately(wait):
 def test_failing_wait_strategy_raises_config_error(wait):
     with pytest.raises(ConfigError, match="failed after attempt 1"):
         RetryPolicy(wait=wait).delay_s(1, no_jitter)
+
+
+@pytest.mark.parametrize("error_class", [ImportError, OSError])
+def test_retry_delay_falls_back_to_maximum_if_tenacity_import_fails(error_class):
+    """The application may run from a lost network share. The first delay needs no import."""
+    policy = RetryPolicy(probe_s=1, longest_s=60)
+    with patch("builtins.__import__", Mock(side_effect=error_class)):
+        delays_s = [policy.delay_s(failures, no_jitter) for failures in (1, 2)]
+    assert delays_s == [1, 60]
+
+
+def test_zero_stagger_and_zero_maximum_delay_are_allowed():
+    policy = RetryPolicy(probe_s=1, stagger_s=0, longest_s=0)
+    assert policy.delay_s(failures=3, random=no_jitter) == 1
+
+
+def test_elapsed_time_for_wait_strategy_defaults_to_zero():
+    policy = RetryPolicy(wait=lambda state: 5 + state.seconds_since_start)
+    assert policy.delay_s(failures=1, random=no_jitter) == 5

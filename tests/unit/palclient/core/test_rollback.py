@@ -1,9 +1,16 @@
 """When a client that knows term 7 accepts a master of term 3, as after a restore from backup."""
 
+from math import inf
+
 import pytest
 
+from palclient.core.lease_timing import MAX_ATTEMPT_TIMEOUT_S
+from palclient.core.rollback import CONFIRMATION_PERIOD_S, POLL_INTERVAL_S, RollbackDetector
 from palclient.core.topology import NodeFailed
 from palclient.errors import SeatsTaken, TriadUnavailable
+from palclient.models import Role
+from palclient.values import replace
+from tests.support.simulated.manual_search import GRANT, PRIMARY, ManualSearch, make_tracker
 from tests.support.simulated.runner import ScriptedResponse
 from tests.support.simulated.scripted_triad import (
     ROLE_NAMES,
@@ -11,9 +18,12 @@ from tests.support.simulated.scripted_triad import (
     ScriptedTriad,
     down,
     frozen,
+    make_http_response,
+    make_node_info,
     master,
     problem_body,
     respond_with_success,
+    sender_fields,
 )
 
 
@@ -178,3 +188,65 @@ def test_denial_from_rolled_back_master_is_accepted():
         rolled_back_triad(restored_node("master", cluster_size=1, denies=True)).checkout(
             timeout_s=60
         )
+
+
+def start_status_poll(tracker, *, now, majority_seen_at=inf):
+    """Start asking all nodes whether they follow the secondary as master in the outdated term 3."""
+    candidate = tracker.record_rejected_master(1, make_node_info(term=3, role=Role.SECONDARY))
+    candidate.majority_seen_at = majority_seen_at
+    return RollbackDetector(tracker, candidate, now=now, deadline=inf, first_id=5)
+
+
+def test_status_poll_has_consecutive_request_ids_and_bounded_timeout():
+    poll = start_status_poll(make_tracker(), now=100)
+    deadlines = {request.response_deadline for request in poll.in_flight.values()}
+    assert list(poll.in_flight) == [5, 6, 7]  # The helper's first ID is 5.
+    assert deadlines == {100 + MAX_ATTEMPT_TIMEOUT_S}
+
+
+@pytest.mark.parametrize("intervals, expected", [(0.9, False), (1, True), (2, True)])
+def test_poll_with_invalid_responses_may_repeat_after_interval(intervals, expected):
+    poll = start_status_poll(make_tracker(), now=100)
+    for request_id in list(poll.in_flight):
+        poll.handle_event(replace(make_http_response(b"not JSON"), request_id=request_id))
+    assert poll.may_repeat(now=100 + intervals * POLL_INTERVAL_S) is expected
+
+
+@pytest.mark.parametrize(
+    "confirm_at, expected", [(99, False), (100, False), (101, True), (103, True), (104, False)]
+)
+def test_pending_poll_may_repeat_if_confirmation_became_due_meanwhile(confirm_at, expected):
+    majority_seen_at = confirm_at - CONFIRMATION_PERIOD_S
+    poll = start_status_poll(make_tracker(), now=100, majority_seen_at=majority_seen_at)
+    assert poll.may_repeat(now=103) is expected
+
+
+@pytest.mark.parametrize(
+    "states, cluster_size, expected_term",
+    [
+        ({"secondary": "master"}, 1, 3),
+        ({"secondary": "master"}, 2, 7),
+        ({"secondary": "master", "tertiary": "standby"}, 3, 3),
+        ({"secondary": "standby", "tertiary": "standby"}, 3, 7),
+        ({"primary": "standby", "tertiary": "standby"}, 3, 7),
+    ],
+)
+def test_rollback_needs_majority_that_includes_master(states, cluster_size, expected_term):
+    """The nodes in ``states`` name the secondary as master of term 3. The others do not respond."""
+    tracker = make_tracker(term=7)
+    poll = start_status_poll(tracker, now=100 + CONFIRMATION_PERIOD_S, majority_seen_at=100)
+    request_ids = dict(zip(ROLE_NAMES, poll.in_flight, strict=True))
+    status = {"quorum": True, "master": "secondary", "triad": ROLE_NAMES[:cluster_size]}
+
+    for role, state in states.items():
+        body = sender_fields(term=3, role=role) | status | {"state": state}
+        poll.handle_event(replace(make_http_response(body, now=200), request_id=request_ids[role]))
+    assert tracker.topology.term == expected_term
+
+
+def test_failure_during_confirmation_period_reports_pending_rollback():
+    search = ManualSearch(make_tracker("27000@lic1", term=7), timeout_s=1)
+    status = {"state": "master", "quorum": True, "master": "primary", "triad": ["27000@lic1"]}
+    search.respond(PRIMARY, GRANT, term=3)
+    search.respond(PRIMARY, status, term=3)
+    assert search.run_to_deadline().is_rollback_pending

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from palclient.core.servername_check import (
+    NOT_JOINED,
     MismatchKind,
     check_servername,
     check_topology,
+    compare_configuration,
     compare_links,
+    find_main_triad,
 )
 from palclient.core.topology import new_topology
 from palclient.formats.servername import parse_servername
 from palclient.models import ROLES, Endpoint, NodeStatus, Role
 from palclient.values import replace
+from tests.support.simulated.manual_search import make_tracker
 
 PRIMARY, SECONDARY, TERTIARY = ROLES
 TRIAD = ("1@a", "2@b", "3@c")
@@ -23,8 +29,10 @@ def node_status(
     role: Role | None, cluster: str = "one", triad: tuple[str, ...] = TRIAD
 ) -> NodeStatus:
     """Return the status of a reachable standby with this role."""
+    # As in a parsed response, equal values must not be the same object.
+    cluster, *names = json.loads(json.dumps([cluster, *triad]))
     return NodeStatus(
-        endpoint=Endpoint(host="x"), state="standby", role=role, cluster=cluster, triad=triad
+        endpoint=Endpoint(host="x"), state="standby", role=role, cluster=cluster, triad=tuple(names)
     )
 
 
@@ -304,3 +312,178 @@ def test_two_primaries_are_duplicates_only_if_they_report_same_name(second_name,
     assert [
         finding.mismatch for finding in check_topology(replace(topology, nodes=nodes))
     ] == expected
+
+
+def mismatch_kinds(servername, nodes):
+    """Check SERVERNAME against the nodes' statuses, and return the kind of each finding."""
+    return [finding.mismatch for finding in check_servername(parse_servername(servername), nodes)]
+
+
+@pytest.mark.parametrize(
+    "entry, reported_name, may_match",
+    [
+        ("3@c", "3@c.corp", True),
+        ("@c", "3@c", True),
+        ("3@c", "@c", True),
+        ("27000@lic", "27000@lic", True),
+        ("3@c", "3@10.0.0.3", True),
+        ("3@[2001:db8::3]", "3@c", True),
+        ("2@c", "3@c", False),
+        ("4@c", "3@c", False),
+        ("4@c.corp", "3@c", False),
+        ("3@c", "3@cd", False),
+        ("3@d", "3@c", False),
+        ("3@10.0.0.4", "3@10.0.0.3", False),
+    ],
+)
+@pytest.mark.parametrize("outcome", ["refused", "gateway error"])
+def test_unreachable_entry_is_misnamed_unless_it_may_match_reported_name(
+    entry, reported_name, may_match, outcome
+):
+    names = ("1@a", "2@b", reported_name)
+    nodes = [node_status(role, triad=names) for role in (PRIMARY, SECONDARY)]
+    nodes.append(replace(UNREACHABLE, outcome=outcome))
+    expected = MismatchKind.NO_ANSWER if may_match else MismatchKind.OTHER_NAME
+    assert mismatch_kinds(f"1@a,2@b,{entry}", nodes) == [expected]
+
+
+@pytest.mark.parametrize(
+    "servername, reported_names, expected",
+    [
+        ("2@b.corp", TRIAD, [MismatchKind.PART_OF_TRIAD]),
+        ("2@b", TRIAD[:2], [MismatchKind.PART_OF_TRIAD]),
+        ("2@10.0.0.2", ("1@a", "2@10.0.0.2", "3@c"), [MismatchKind.PART_OF_TRIAD]),
+        ("2@b", ("1@a", "2@10.0.0.2", "3@c"), [MismatchKind.ONE_ADDRESS]),
+        ("2@10.0.0.2", TRIAD, [MismatchKind.ONE_ADDRESS]),
+        ("2@balancer", TRIAD[:2], [MismatchKind.ONE_ADDRESS]),
+        ("2@alias", ("2@b",), []),
+        ("2@b", (), []),
+    ],
+)
+def test_single_entry_is_reported_if_its_server_has_peers(servername, reported_names, expected):
+    assert mismatch_kinds(servername, [node_status(SECONDARY, triad=reported_names)]) == expected
+
+
+@pytest.mark.parametrize(
+    "first_names, second_names, state, term, expected",
+    [
+        (TRIAD, TRIAD, "no_quorum", 0, None),
+        (TRIAD[:2], TRIAD[:2], "starting", 0, None),
+        (TRIAD, TRIAD, "no_quorum", 4, NOT_JOINED),
+        (TRIAD[:2], TRIAD[:2], "no_quorum", 4, NOT_JOINED),
+        (TRIAD, TRIAD, "standby", 0, "standalone"),
+        (TRIAD, ("0@x", "2@b", "3@c"), "no_quorum", 0, "standalone"),
+        (("1@a", "9@x", "3@c"), TRIAD, "no_quorum", 0, "second server is 9@x"),
+        (("1@a", "1@x", "3@c"), TRIAD, "no_quorum", 0, "second server is 1@x"),
+        (("1@a",), ("1@a",), "no_quorum", 0, "another triad"),
+        ((), (), "no_quorum", 0, "another triad"),
+    ],
+)
+def test_different_cluster_id_is_explained_unless_triad_is_forming(
+    first_names, second_names, state, term, expected
+):
+    """The members of a new triad have different IDs until their first election."""
+    first = replace(node_status(PRIMARY, cluster="two", triad=first_names), state=state, term=term)
+    second = replace(first, role=SECONDARY, cluster="one", triad=(*second_names,))
+    findings = check_servername(parse_servername("1@a,2@b,3@c"), [first, second, UNREACHABLE])
+
+    messages = {finding.position: finding.message for finding in findings}
+    if expected is None:
+        assert 1 not in messages
+    else:
+        assert expected in messages[1]
+
+
+@pytest.mark.parametrize(
+    "peer_names, own_names, expected",
+    [(TRIAD[:2], ("3@c",), [MismatchKind.OTHER_TRIAD]), (TRIAD, (), []), ((), ("3@c",), [])],
+)
+def test_server_listing_only_itself_is_reported_if_peers_list_more(peer_names, own_names, expected):
+    peers = [node_status(role, triad=peer_names) for role in (PRIMARY, SECONDARY)]
+    assert (
+        mismatch_kinds("1@a,2@b,3@c", [*peers, node_status(TERTIARY, triad=own_names)]) == expected
+    )
+
+
+@pytest.mark.parametrize(
+    "first_fields, second_fields, expected_role",
+    [
+        ({}, {"cluster": "two"}, PRIMARY),
+        ({"term": 4}, {"cluster": "two", "master": SECONDARY}, SECONDARY),
+        ({}, {"master": SECONDARY}, SECONDARY),
+        ({"triad": ("1@a",)}, {"triad": TRIAD[:2]}, SECONDARY),
+        ({"triad": ("1@a",)}, {"triad": ()}, PRIMARY),
+        ({"triad": ("1@a",)}, {"cluster": "two"}, PRIMARY),
+        ({"triad": ("1@a",), "cluster": "two"}, {}, PRIMARY),
+    ],
+)
+def test_main_triad_prefers_node_that_knows_master_and_lists_peers(
+    first_fields, second_fields, expected_role
+):
+    first = replace(node_status(PRIMARY), **first_fields)
+    second = replace(node_status(SECONDARY), **second_fields)
+    assert find_main_triad([first, second]).role is expected_role
+
+
+def nodes_with_license_versions(versions):
+    """Return a triad's statuses, with roles as host names and one license digest per version."""
+    return [
+        replace(node_with_peers(role), configuration=(("licenses", f"digest-{version}"),))
+        for role, version in zip(ROLES, versions, strict=True)
+    ]
+
+
+@pytest.mark.parametrize(
+    "versions, expected",
+    [
+        ((1, 1, 1), []),
+        ((1, 2, 2), ["@primary has different licenses than @secondary"]),
+        ((2, 1, 1), ["@primary has different licenses than @secondary"]),
+        ((1, 1, 2), ["@tertiary has different licenses than @primary"]),
+    ],
+)
+def test_server_whose_licenses_differ_from_majority_is_reported(versions, expected):
+    findings = compare_configuration(nodes_with_license_versions(versions))
+    assert [finding.message for finding in findings] == expected
+
+
+@pytest.mark.parametrize(
+    "changes", [{"cluster": "another"}, {"cluster": "two"}, {"state": "unreachable"}]
+)
+def test_licenses_of_unreachable_or_foreign_server_are_not_compared(changes):
+    first, second, third = nodes_with_license_versions((1, 1, 2))
+    assert compare_configuration([first, second, replace(third, **changes)]) == ()
+
+
+@pytest.mark.parametrize(
+    "third_node_fields, term, unresolved_hosts, expected",
+    [
+        pytest.param({}, 1, [], [], id="no response"),
+        pytest.param({}, 1, ["c"], [MismatchKind.OTHER_NAME], id="unresolved short name"),
+        pytest.param(
+            {"name": "3@c", "other_cluster": "two"},
+            1,
+            [],
+            [MismatchKind.OTHER_TRIAD],
+            id="other cluster",
+        ),
+        pytest.param(
+            {"name": "3@c", "other_cluster": "two"}, 0, [], [], id="before first election"
+        ),
+    ],
+)
+def test_topology_check_reports_only_proven_mistakes(
+    third_node_fields, term, unresolved_hosts, expected
+):
+    """A missing response proves nothing, nor does a cluster ID before the first election."""
+    topology = make_tracker("1@a,2@b,3@c", term=term).topology
+    first, second, third = topology.nodes
+    nodes = (
+        replace(first, name="1@a"),
+        replace(second, name="2@b"),
+        replace(third, **third_node_fields),
+    )
+    reported_names = ("1@a", "2@b", "3@c.corp")
+
+    findings = check_topology(replace(topology, nodes=nodes), reported_names, unresolved_hosts)
+    assert [finding.mismatch for finding in findings] == expected

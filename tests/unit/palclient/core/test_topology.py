@@ -20,9 +20,11 @@ from palclient.core.protocol import (
 )
 from palclient.core.reports import StatusReply, UsageReply
 from palclient.core.topology import (
+    MIN_ROUND_TRIP_S,
     NodeFailed,
     NodeResponded,
     Observation,
+    RollbackCandidate,
     Topology,
     TopologyTracker,
     apply_observation,
@@ -33,6 +35,7 @@ from palclient.core.topology import (
 from palclient.events import MasterChanged
 from palclient.formats.servername import parse_servername
 from palclient.models import ROLES, Endpoint, Grant, Role
+from tests.support.simulated.manual_search import make_tracker
 from tests.support.simulated.scripted_triad import CLUSTER_ID, TRIAD_SERVERNAME, make_node_info
 
 INITIAL_TOPOLOGY = new_topology(parse_servername(TRIAD_SERVERNAME))
@@ -419,6 +422,9 @@ def test_reply_is_current_unless_outdated_disputed_or_from_other_cluster(
         ([0.6, 0.4, 0.31], 0.6),
         ([0.3, 0.6], 0.6),
         ([0.6, 0.2], 0.2),
+        ([0.6, 0.3], 0.6),
+        ([0.6, 0.29], 0.29),
+        ([0.6, MIN_ROUND_TRIP_S], 0.0),
         ([0.6, 0.001], 0.0),
         ([0.6, None], 0.6),
         ([4.0, 3.0], 1.0),
@@ -516,3 +522,132 @@ def test_terms_never_decrease_and_disputed_master_is_never_used(
             assert topology.failed_term >= previous.failed_term
         assert topology.master is None or topology.term != topology.disputed_term
         assert topology.master in (None, topology.last_master)
+
+
+@pytest.mark.parametrize(
+    "master, last_master, expected",
+    [
+        (None, None, (0, 1, 2)),
+        (1, 1, (1, 0, 2)),
+        (2, 2, (2, 0, 1)),
+        (None, 0, (1, 2, 0)),
+        (None, 1, (0, 2, 1)),
+    ],
+)
+def test_known_master_is_tried_first_and_failed_master_last(master, last_master, expected):
+    topology = replace(INITIAL_TOPOLOGY, master=master, last_master=last_master)
+    assert topology.attempt_order == expected
+
+
+@pytest.mark.parametrize(
+    "servers, role, cluster, expected",
+    [
+        (TRIAD_SERVERNAME, Role.PRIMARY, CLUSTER_ID, True),
+        (TRIAD_SERVERNAME, Role.TERTIARY, CLUSTER_ID, False),
+        (TRIAD_SERVERNAME, Role.PRIMARY, "other", False),
+        ("27000@lic1", Role.TERTIARY, CLUSTER_ID, True),
+    ],
+)
+def test_triad_is_out_of_order_if_entry_has_wrong_role_or_cluster(servers, role, cluster, expected):
+    observation = response(PRIMARY, term=7, is_master=False, role=role, cluster=cluster)
+    assert make_tracker(servers).update(observation).is_in_order is expected
+
+
+@pytest.mark.parametrize("term", [0, 1, 2, 1000])
+def test_first_master_is_accepted_in_any_term(term):
+    assert topology_after(response(PRIMARY, term=term, is_master=True)).master == PRIMARY
+
+
+def test_disputed_term_is_compared_by_value():
+    """Large numbers parsed from different responses are equal, but not the same object."""
+    claims = [response(node, term=int("1000"), is_master=True) for node in (0, 1, 0)]
+    topology = topology_after(*claims)
+    assert topology.master is None
+    assert not is_current(topology, replace(STATUS_REPLY, sender=claims[0].sender))
+
+
+@pytest.mark.parametrize("standby", [PRIMARY, TERTIARY])
+def test_response_or_failure_of_standby_keeps_known_master(standby):
+    tracker = make_tracker(master=SECONDARY, term=7)
+    tracker.update(response(standby, term=7, is_master=False))
+    tracker.update(NodeFailed(node=standby, term=7))
+    assert tracker.topology.master == SECONDARY
+
+
+def test_higher_term_reported_by_deposed_master_is_recorded():
+    tracker = make_tracker(master=PRIMARY, term=7)
+    assert tracker.update(response(PRIMARY, term=8, is_master=False)).term == 8
+
+
+def test_nodes_changed_callback_runs_only_for_new_node_details():
+    """The first response reveals the node's name. The second changes only the term."""
+    notifications = []
+    tracker = TopologyTracker(
+        INITIAL_TOPOLOGY, nullcontext(), on_nodes_changed=notifications.append
+    )
+    first_topology = tracker.update(response(PRIMARY, term=7, is_master=True))
+    tracker.update(response(PRIMARY, term=8, is_master=True))
+    assert notifications == [first_topology]
+
+
+@pytest.mark.parametrize(
+    "cluster, is_master, failed_nodes, expected",
+    [
+        ("new", True, [SECONDARY, TERTIARY], True),
+        ("new", True, [SECONDARY], False),
+        ("new", False, [SECONDARY, TERTIARY], False),
+        (CLUSTER_ID, True, [SECONDARY, TERTIARY], False),
+    ],
+)
+def test_cluster_is_superseded_if_only_master_of_new_cluster_responds(
+    cluster, is_master, failed_nodes, expected
+):
+    tracker = make_tracker(cluster=CLUSTER_ID)
+    tracker.update(response(PRIMARY, term=7, is_master=is_master, cluster=cluster))
+    for node in failed_nodes:
+        tracker.update(NodeFailed(node=node, term=None))
+    assert tracker.is_superseded is expected
+
+
+@pytest.mark.parametrize(
+    "observation, expected",
+    [
+        (response(PRIMARY, term=4, is_master=False), True),
+        (response(PRIMARY, term=3, is_master=True), True),
+        (response(PRIMARY, term=3, is_master=False), False),
+        (response(PRIMARY, term=2, is_master=True), False),
+        (response(SECONDARY, term=3, is_master=True), False),
+        (response(SECONDARY, term=3, is_master=True, cluster="0000"), True),
+        (response(PRIMARY, term=4, is_master=True, cluster="ffff"), False),
+        (response(TERTIARY, term=4, is_master=True, cluster="ffff"), False),
+    ],
+)
+def test_rollback_is_refuted_by_higher_term_rival_or_replaced_master(observation, expected):
+    candidate = RollbackCandidate(SECONDARY, make_node_info(term=3, role=Role.SECONDARY))
+    assert candidate.is_refuted_by(observation) is expected
+
+
+def test_accepted_rollback_resets_master_and_terms():
+    tracker = make_tracker(master=PRIMARY, term=7, failed_term=6, disputed_term=5, generation=3)
+    tracker.accept_rollback(tracker.record_rejected_master(PRIMARY, make_node_info(term=3)))
+    assert tracker.topology == make_tracker(term=3, generation=4).topology
+
+
+@pytest.mark.parametrize("cluster", ["0000", "ffff"])
+def test_rollback_of_other_cluster_is_ignored(cluster):
+    tracker = make_tracker(term=7)
+    candidate = tracker.record_rejected_master(PRIMARY, make_node_info(term=3, cluster=cluster))
+    tracker.accept_rollback(candidate)
+    assert tracker.topology.term == 7
+
+
+@pytest.mark.parametrize("known_cluster, new_cluster", [("a", "b"), ("b", "a")])
+def test_generation_increases_with_second_report_of_new_cluster(known_cluster, new_cluster):
+    tracker = make_tracker(cluster=known_cluster, term=7, generation=3)
+
+    topology = tracker.update(response(PRIMARY, term=9, is_master=True, cluster=new_cluster))
+    assert topology.generation == 3
+    assert topology.term == 7
+
+    topology = tracker.update(response(SECONDARY, term=9, is_master=False, cluster=new_cluster))
+    assert topology.generation == 4
