@@ -27,7 +27,11 @@ CLIENT_TESTS = [
     "tests/simulation/borrowing",
     "tests/integration/licenses",
 ]
-PARSER_TESTS = ["tests/unit/palclient/formats", "tests/unit/palclient/scenarios"]
+PARSER_TESTS = [
+    "tests/unit/palclient/formats",
+    "tests/unit/palclient/scenarios",
+    "tests/integration/client/test_ignored_servernames.py",
+]
 SEARCH_MODULES = """
     address_search attempt_log attempt_schedule batch_size dispatch long_poll retry rollback routing
     server_selection servername_check topology

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from palclient.errors import IniError, PalError, ServerNameError
-from palclient.formats.ini import SIZE_LIMIT_BYTES, IniDocument, read_ini
+from palclient.formats.ini import SIZE_LIMIT_BYTES, IniDocument, read_ini, read_ini_bytes
 from tests.support.privileges import make_named_pipe
 
 NEW_VALUE = "27001@new1,27001@new2,27001@new3"
@@ -322,3 +322,86 @@ def test_document_repr_omits_content() -> None:
 def test_file_reporting_zero_size_is_read_completely() -> None:
     assert read_ini("/proc/self/status").raw.startswith(b"Name:")
     assert read_ini("/proc/self/status").raw.count(b"\n") > 10
+
+
+@pytest.mark.parametrize("content", [bytes(64), "[s]".encode("utf-32"), b"[s]\0\n"])
+def test_damaged_or_misencoded_file_error_starts_with_path(tmp_path: Path, content: bytes) -> None:
+    path = tmp_path / "palclient.ini"
+    path.write_bytes(content)
+    with pytest.raises(IniError) as exc_info:
+        read_ini(path)
+    assert str(exc_info.value).startswith(str(path))
+
+
+@pytest.mark.parametrize(
+    "size, nul_count, is_utf_16", [(100, 40, True), (100, 10, False), (101, 40, False)]
+)
+def test_utf_16_is_suspected_only_for_even_size_and_many_nul_bytes(
+    size: int, nul_count: int, *, is_utf_16: bool
+) -> None:
+    content = (b"x\0" * nul_count).ljust(size, b"x")
+    with pytest.raises(IniError) as exc_info:
+        read_ini(content)
+    assert ("UTF-16" in exc_info.value.message) == is_utf_16
+
+
+@pytest.mark.parametrize("text, last_line", [("[s]", 1), ("[s]\r\nK=", 2), ("[s]\n\n\nK=", 4)])
+def test_truncated_utf_16_warning_points_at_last_line(text: str, last_line: int) -> None:
+    (warning,) = read_ini(text.encode("utf-16") + b"x").warnings()
+    assert warning.line == last_line
+    assert warning.column == 1
+
+
+@pytest.mark.parametrize("codec", ["latin-1", "utf-8", "utf-16"])
+def test_non_ascii_section_and_value_are_decoded_without_warning(codec: str) -> None:
+    document = read_ini("[Büro]\nK=grün".encode(codec))
+    (entry,) = document.entries("K")
+    assert entry.section == "Büro"
+    assert entry.value == "grün"
+    assert document.warnings("K") == ()
+
+
+@pytest.mark.parametrize("header", [b"[s]", b"[License1]"])
+@pytest.mark.parametrize("newline", [b"\n", b"\r\n"])
+def test_entry_hidden_by_key_without_equals_names_that_line(header: bytes, newline: bytes) -> None:
+    (warning,) = read_ini(newline.join([header, b"K", b"K=1"])).warnings("K")
+    assert warning.line == 3
+    assert "line 2" in warning.message
+
+
+@pytest.mark.parametrize("other_section", [b"[a]", b"[z]"])
+def test_section_after_bom_conflicts_with_differently_named_section(other_section: bytes) -> None:
+    document = read_ini(BOM + b"[s]\nSERVERNAME=lic2\n" + other_section + b"\nSERVERNAME=lic1")
+    with pytest.raises(IniError, match="line 4"):
+        document.servername()
+
+
+@pytest.mark.parametrize(
+    "content, expected_flags",
+    [
+        (BOM + b"[s]\nK=1\nK=2\n[t]\nK=3", [True, False, False]),
+        (BOM + b"\n[s]\nK=1", [False]),
+        ("[s]\nK=1".encode("utf-16"), [False]),
+    ],
+)
+def test_after_bom_marks_only_entry_that_utf_8_bom_hides(
+    content: bytes, expected_flags: list[bool]
+) -> None:
+    """Windows does not recognize a section header directly after a UTF-8 BOM."""
+    assert [entry.after_bom for entry in read_ini(content).entries("K")] == expected_flags
+
+
+def test_quoted_value_can_be_replaced_by_text_with_outer_spaces() -> None:
+    document = read_ini(b"[s]\nSERVERNAME='old'")
+    assert document.spliced(document.servername_entry(), " a ") == b"[s]\nSERVERNAME=' a '"
+
+
+@pytest.mark.parametrize("line, value", [('K=    ""', ""), ('K=   "', '"'), ("K=    'a'", "a")])
+def test_only_paired_quotes_are_stripped_after_leading_spaces(line: str, value: str) -> None:
+    assert read_value(f"[s]\n{line}", key="K") == value
+
+
+def test_read_ini_bytes_returns_content_of_damaged_file(tmp_path: Path) -> None:
+    path = tmp_path / "palclient.ini"
+    path.write_bytes(b"[s]\0\0")
+    assert read_ini_bytes(str(path)) == b"[s]\0\0"

@@ -11,6 +11,8 @@ from palclient.config import find_servername, get_environment
 from palclient.diagnosis.checks import run_checks
 from palclient.diagnosis.data import DiagnosticData
 from palclient.errors import ConfigError
+from palclient.formats.ini import read_ini
+from palclient.formats.ini_settings_lint import find_ignored_settings, format_unused_file_warnings
 from palclient.values import replace
 
 FIRST_TWO_LINES = "[Net]\nSERVERNAME=1@127.0.0.1\n"
@@ -144,3 +146,72 @@ def test_full_width_key_causes_warning(ini, separator):
     """An East Asian input method may type both "TLS" and the separator in full-width characters."""
     ini.write_text(f"{FIRST_TWO_LINES}\uff34\uff2c\uff33{separator}yes", "utf-8")
     assert "This TLS is ignored: it contains U+FF34" in find_servername(ini=ini).ignored[0]
+
+
+@pytest.mark.parametrize(
+    "lines, key",
+    [
+        ("[More] proxy = system ; comment", "PROXY"),
+        ("Color=red, tls = yes", "TLS"),
+        ("Color=redCAFILE=a.pem; comment", "CAFILE"),
+        ("PROXY=\nhttp://gate", "PROXY"),
+        ("PROXY=\nhttp://gate\nColor=red", "PROXY"),
+        ("TLS=", "TLS"),
+    ],
+)
+def test_warning_names_intended_key_and_points_at_start_of_line(lines, key):
+    (warning,) = find_ignored_settings(read_ini(f"{FIRST_TWO_LINES}{lines}".encode()))
+    assert f"This {key} is" in warning.message
+    assert warning.line == 3
+    assert warning.column == 1
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        "CAFILE=",
+        "CAFILE=\n\n",
+        "CAFILE=\n[More]",
+        "CAFILE=a.pem\nunrelated text",
+        "TLS=yes\nCAFILE=a.pem",
+        "TLS=no\nCAFILE=",
+        "[More] ; TLS=yes",
+        "Color=red ; TLS=yes",
+        ";Secure=yes",
+        "[Window]",
+        "[Mail]\nOptions=fast, tls = yes",
+        "[Mail]\nGrüße=1, tls = yes",
+    ],
+)
+def test_valid_commented_or_unrelated_lines_cause_no_warning(lines):
+    assert find_ignored_settings(read_ini(f"{FIRST_TWO_LINES}{lines}".encode())) == ()
+
+
+@pytest.mark.parametrize("alias", ["SSL=1", "Secure=yes"])
+@pytest.mark.parametrize(
+    "template, warning_lines",
+    [
+        ("{alias}\n[Mail]\n{alias}\n[Net]\nSERVERNAME=a", [1]),
+        ("[Net]\n{alias}\nSERVERNAME=a\n\n{alias}\n[Mail]\n{alias}\n[Web]", [2, 5]),
+        ("[Mail]\n{alias}\n[Net]\nSERVERNAME=a\n{alias}", [5]),
+        ("[Mail]\n{alias}", []),
+    ],
+)
+def test_tls_alias_warns_only_in_servername_section_or_above_sections(
+    template, warning_lines, alias
+):
+    """In another section, a key such as SSL probably belongs to the application."""
+    document = read_ini(template.format(alias=alias).encode())
+    assert [warning.line for warning in find_ignored_settings(document)] == warning_lines
+
+
+@pytest.mark.parametrize("first_value, second_value", [("yes", "no"), ("no", "yes")])
+def test_conflicting_setting_in_later_section_causes_warning(first_value, second_value):
+    document = read_ini(f"[Net]\nTLS={first_value}\n[More]\nTLS={second_value}".encode())
+    assert [warning.line for warning in find_ignored_settings(document)] == [4]
+
+
+@pytest.mark.parametrize("line", [b"TLS=No", b"CAFILE=", b"PROXY=none"])
+def test_disabled_setting_in_unused_file_causes_no_warning(line):
+    document = read_ini(b"[Net]\n" + line)
+    assert format_unused_file_warnings(document, reason="no SERVERNAME", environ={}) == ()

@@ -12,6 +12,7 @@ import pytest
 from palclient.errors import ConfigError, PalError, ServerNameError
 from palclient.formats.servername import parse_servername
 from palclient.models import Endpoint
+from palclient.secrecy import hide_secrets
 
 TRIMMED_CHARS = " \t'\v\f\x1a\r\n"
 TRIAD = "27000@lic1,27000@lic2,27000@lic3"
@@ -347,3 +348,40 @@ def test_value_pasted_from_email_or_browser_gets_suggestion(pasted, suggestion):
     with pytest.raises(ServerNameError) as exc_info:
         parse_servername(pasted)
     assert exc_info.value.suggestion == suggestion
+
+
+@pytest.mark.parametrize("text", ["'", "'lic1\"", "\"lic1'", "'lic1"])
+def test_unmatched_quote_is_rejected(text: str) -> None:
+    assert "quote" in parse_error(text).message
+
+
+def test_empty_quotes_are_reported_as_empty_value() -> None:
+    assert "empty" in parse_error('""').message
+
+
+def test_error_position_counts_leading_whitespace_and_quote() -> None:
+    text = "  'lic|1'"
+    assert parse_error(text).position == text.index("|")
+
+
+def test_longest_possible_triad_is_accepted() -> None:
+    # Each host name has 253 characters, the most that DNS allows.
+    domain = ".".join(["x" * 62] * 4)
+    text = f"27000@a.{domain},27000@b.{domain},27000@c.{domain}"
+    assert str(parse_servername(text)) == text
+
+
+def test_overlong_value_is_rejected_without_suggestion() -> None:
+    assert parse_error("lic1,lic2," + " " * 2000 + "lic3").suggestion is None
+
+
+@pytest.mark.parametrize(
+    "port_prefix, host, is_redacted",
+    [("27000@", "lic7srv2eu9west4rack8bay3", False), ("", "q8zr3kx7vb2nm9tc4wd6hy1js", True)],
+)
+def test_key_like_host_is_redacted_unless_parsed_with_port(
+    port_prefix: str, host: str, *, is_redacted: bool
+) -> None:
+    """A random word without a port may be an access key that was pasted into SERVERNAME."""
+    parse_servername(port_prefix + host)
+    assert hide_secrets(host) == ("***" if is_redacted else host)
