@@ -246,3 +246,11 @@ def test_failure_counts_all_addresses_as_one_server(cluster, response_count, exp
     result = search.run_to_deadline()
     assert result.server_count == 1
     assert result.responding_nodes == expected_count
+
+
+def test_slow_master_with_single_address_gets_no_duplicate_request():
+    """A concurrent search clears the address cache while the first request is pending."""
+    search = start_search(cached_addresses=IPV4, master=PRIMARY)
+    search.tracker.ip_addresses = ()
+    search.run_to_deadline()
+    assert requested_addresses(search) == (IPV4[0],)

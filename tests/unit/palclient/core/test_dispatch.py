@@ -8,6 +8,7 @@ import pytest
 from palclient.core.dispatch import send_to_master
 from palclient.core.flow import FailureKind
 from palclient.core.lease_timing import CONNECT_TIMEOUT_S, attempt_timeout_s
+from palclient.core.retry import RetryPolicy
 from tests.support.simulated.manual_search import (
     CHECKOUT,
     ELECTING,
@@ -93,3 +94,9 @@ def test_route_change_at_deadline_keeps_original_failure(failed_at_s):
     get_route.return_value = SimpleNamespace(tracker=make_tracker("27000@new"))
     search.fail(PRIMARY)
     assert [probe.endpoint.host for probe in search.result.probes] == ["old"]
+
+
+def test_known_master_request_sets_timer_for_trying_second_node():
+    tracker = make_tracker(master=PRIMARY, round_trip_s=0.25)
+    search = ManualSearch(tracker, policy=RetryPolicy(stagger_s=0.5))
+    assert search.step.wake_at == STARTED_AT + 0.75

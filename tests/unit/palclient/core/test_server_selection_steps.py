@@ -381,3 +381,14 @@ def test_stale_master_triggers_status_requests_only_before_deadline(responded_at
     search.run_to_deadline()
     paths = [pending.request.target for pending in search.requests]
     assert paths.count("/v1/status") == status_count
+
+
+@pytest.mark.parametrize(
+    "kind, expected", [(FailureKind.TIMED_OUT, True), (FailureKind.RESET, False)]
+)
+def test_failed_long_poll_is_reported_as_held_only_after_timeout(kind, expected):
+    search = ManualSearch()
+    search.respond(PRIMARY, ELECTING)  # The client follows up with a long poll.
+    search.fail(PRIMARY, kind, sent=True)
+    long_poll_probe = search.run_to_deadline().probes[1]
+    assert ("held" in long_poll_probe.detail) is expected

@@ -487,3 +487,19 @@ def test_topology_check_reports_only_proven_mistakes(
 
     findings = check_topology(replace(topology, nodes=nodes), reported_names, unresolved_hosts)
     assert [finding.mismatch for finding in findings] == expected
+
+
+def test_topology_check_reports_two_nodes_from_different_foreign_clusters():
+    topology = make_tracker("1@a,2@b,3@c").topology
+    nodes = tuple(
+        replace(node, name=str(node.endpoint), other_cluster=cluster)
+        for node, cluster in zip(topology.nodes, (None, "two", "three"), strict=True)
+    )
+    findings = check_topology(replace(topology, nodes=nodes))
+    assert [finding.position for finding in findings] == [1, 2]
+
+
+def test_broken_link_is_reported_even_if_status_omits_member_names():
+    isolated_nodes = [replace(node_with_peers(role), triad=()) for role in (PRIMARY, SECONDARY)]
+    [finding] = compare_links(isolated_nodes)
+    assert finding.mismatch is MismatchKind.CUT_LINK

@@ -651,3 +651,9 @@ def test_generation_increases_with_second_report_of_new_cluster(known_cluster, n
 
     topology = tracker.update(response(SECONDARY, term=9, is_master=False, cluster=new_cluster))
     assert topology.generation == 4
+
+
+@pytest.mark.parametrize("cluster", ["0000", "ffff"])
+def test_reply_from_other_cluster_is_not_current_despite_same_term(cluster):
+    reply = replace(STATUS_REPLY, sender=make_node_info(term=7, cluster=cluster))
+    assert not is_current(make_tracker(term=7).topology, reply)
