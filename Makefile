@@ -112,9 +112,12 @@ test-compat: $(READY) etcd
 etcd:
 	@sh tools/install_etcd.sh '$(CURDIR)/build/etcd'
 
+# Each etcd member preallocates 128 MB, so keeping every test's directory would take over 10 GB.
+DELETE_PASSED := -o tmp_path_retention_policy=failed
+
 # These tests mostly wait for leases. EPISODES=200 adds chaos episodes, and SEED=7 varies them.
 test-triad: $(READY) etcd
-	$(BIN)/python -m pytest -n 2 --dist loadfile -k etcd \
+	$(BIN)/python -m pytest -n 2 --dist loadfile -k etcd $(DELETE_PASSED) \
 	    tests/system/etcd tests/integration/protocol
 	@$(if $(EPISODES),$(BIN)/python -m tests.system.etcd.chaos --episodes $(EPISODES) $(SEED:%=--seed %))
 

@@ -321,7 +321,8 @@ test-hosts: $(READY) etcd host-tools
 
 # Options: CASES='disk and master' JOBS=2
 test-partial-failures: $(READY) etcd host-tools
-	$(BIN)/python -m pytest -n $(or $(JOBS),2) -k '$(CASES)' tests/system/partial_failures
+	$(BIN)/python -m pytest -n $(or $(JOBS),2) -k '$(CASES)' $(DELETE_PASSED) \
+	    tests/system/partial_failures
 
 test-handovers: $(READY) etcd host-tools
 	$(BIN)/python -m pytest tests/system/partial_failures/test_handovers.py
