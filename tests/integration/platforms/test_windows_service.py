@@ -20,6 +20,8 @@ from tests.support.systems import windows_only
 pytestmark = [pytest.mark.real, windows_only]
 
 if sys.platform == "win32":
+    import win32api
+    import win32event
     import win32service
     import win32serviceutil as manager
 
@@ -56,6 +58,18 @@ class WindowsServiceServer(ServerProcess):
         wait_until(lambda: manager.QueryServiceStatus(self.vendor)[1] == state, "the service")
         return manager.QueryServiceStatus(self.vendor)[3]
 
+    def stop_service(self):
+        """Stop the service, and wait for its process to exit, so that a restart cannot overlap."""
+        control_manager = win32service.OpenSCManager(None, None, win32service.SC_MANAGER_CONNECT)
+        handle = win32service.OpenService(
+            control_manager, self.vendor, win32service.SERVICE_QUERY_STATUS
+        )
+        pid = win32service.QueryServiceStatusEx(handle)["ProcessId"]
+        process = win32api.OpenProcess(win32event.SYNCHRONIZE, False, pid)
+        manager.StopService(self.vendor)
+        result = win32event.WaitForSingleObject(process, int(WAIT_TIMEOUT_S * 1000))
+        assert result == win32event.WAIT_OBJECT_0, "the service's process did not exit"
+
 
 @pytest.fixture
 def service(tmp_path, python):
@@ -74,7 +88,7 @@ def test_seats_survive_service_restart_reinstall_and_uninstall(service):
 
     # Stop and start the service.
     with palclient.Client(service.servername) as client, client.checkout("F") as lease:
-        manager.StopService(service.vendor)
+        service.stop_service()
         assert service.wait_for_state(win32service.SERVICE_STOPPED) == 0
         assert "Held seats are preserved" in (service.state_dir / "debug.log").read_text("utf-8")
         with pytest.raises(ConnectionRefusedError):
