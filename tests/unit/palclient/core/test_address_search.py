@@ -237,6 +237,17 @@ def test_other_cluster_is_adopted_only_if_known_cluster_is_gone(
     assert search.tracker.topology.cluster == expected_cluster
 
 
+def test_other_cluster_is_adopted_from_address_that_failed_earlier():
+    search = start_search(cached_addresses=IPV4, term=7)
+    search.advance_to(0.2)
+    # After all three addresses have failed, a fourth request lets the transport choose one.
+    for node in range(4):
+        search.fail(node)
+    search.advance_to(3)  # The search has retried by now.
+    search.respond(PRIMARY, GRANT, cluster="other", term=3)
+    assert search.tracker.topology.cluster == "other"
+
+
 @pytest.mark.parametrize("cluster", [CLUSTER_ID, "other"])
 @pytest.mark.parametrize("response_count, expected_count", [(0, 0), (1, 1), (2, 1)])
 def test_failure_counts_all_addresses_as_one_server(cluster, response_count, expected_count):

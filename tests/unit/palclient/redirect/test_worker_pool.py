@@ -114,8 +114,9 @@ def test_remaining_tasks_are_abandoned_when_all_threads_hang(hang):
     assert [result.was_attempted for _, result in results] == [True] * 3 + [False] * 6
 
 
-def test_exited_threads_do_not_count_toward_thread_limit(hang):
-    """Four tasks time out and then exit. The fifth, "z", must run despite a limit of three."""
+@pytest.mark.parametrize("threads_limit", [1, 3])
+def test_exited_threads_do_not_count_toward_thread_limit(hang, threads_limit):
+    """Four tasks time out and then exit. The fifth, "z", must run despite the limit."""
     unblock_events = {task: threading.Event() for task in "abcd"}
     threads = {}
     results = {}
@@ -126,7 +127,7 @@ def test_exited_threads_do_not_count_toward_thread_limit(hang):
             hang(unblock_events[task])
         return task
 
-    for task, result in make_pool(work, "abcdz", threads_limit=3).results():
+    for task, result in make_pool(work, "abcdz", threads_limit=threads_limit).results():
         results[task] = result
         if task in threads.keys() & unblock_events:
             unblock_events[task].set()
