@@ -78,6 +78,12 @@ FAULTS = {
 }
 
 
+@pytest.fixture
+def ttl_s(ttl_s, name):
+    """Use a longer TTL if etcd's leader has to move, which may interrupt renewals for 20 s."""
+    return 40 if name in ("etcd_ports_dropped", "inbound_blocked_from_boot") else ttl_s
+
+
 @pytest.mark.parametrize("role", ["master", "standby"])
 @pytest.mark.parametrize("name", FAULTS)
 def test_triad_survives_fault(triad, watch, name, role):
