@@ -783,6 +783,30 @@ def test_reclaim_denied_after_checkin_emits_no_event(denial: dict[str, Any]) -> 
     assert renewer.events == []
 
 
+@pytest.mark.parametrize(
+    "first_reply",
+    [
+        {"status": 202, "id": "a", "position": 1, "of": 1, "poll_s": 5.0},
+        problem_body("electing", may_have_acted=True),
+    ],
+    ids=["queued", "possibly granted"],
+)
+def test_reclaim_stays_pending_when_retry_is_denied(first_reply: dict[str, Any]) -> None:
+    """The first attempt may have left a queue entry or a seat, which still needs a check-in."""
+    renewer = SimulatedLeaseRenewer()
+    record = renewer.add_leases("a")
+    renewer.triad.set_behavior(
+        "primary", master_responding(renewals=all_leases_unknown, claim=first_reply)
+    )
+    renewer.advance_to(60.0)  # The first reclaim follows the renewal at 54 s.
+
+    renewer.triad.set_behavior("primary", master_responding(claim=problem_body("seats-taken")))
+    renewer.advance_to(100.0)
+
+    assert record.denial == "seats-taken"
+    assert record.claim_pending
+
+
 def test_removing_lease_twice_is_harmless() -> None:
     renewer = SimulatedLeaseRenewer()
     renewer.add_leases("a")

@@ -52,3 +52,16 @@ def test_pending_checkin_keeps_renewal_thread_running() -> None:
 
     with pytest.raises(StopIteration):
         flow.send(TimerFired(now=now + IDLE_TIMEOUT_S))
+
+
+def test_new_work_restarts_idle_period() -> None:
+    leases = make_empty_lease_table()
+    flow = wait_until_empty(leases, now=100.0)
+    next(flow)
+    flow.send(TimerFired(now=101.0))  # The first idle period starts.
+
+    leases.queue_checkin("an id", now=102.0)
+    flow.send(TimerFired(now=102.0))
+    leases.confirm_checkins(frozenset({"an id"}))
+
+    assert flow.send(TimerFired(now=103.0)).wake_at == 103.0 + IDLE_TIMEOUT_S

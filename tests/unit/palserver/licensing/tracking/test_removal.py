@@ -115,3 +115,10 @@ def test_license_expiry_counts_all_seats_of_revoked_lease():
     master.reread("INCREMENT A acme 1 permanent 1")
     master.advance(2 * DAY_S)
     assert master.renew("large", "small") == ["small"]
+
+
+def test_removed_seat_no_longer_counts_toward_users_max():
+    master = DispatcherHarness("FEATURE A acme 1 permanent 3", options="MAX 1 A USER ann")
+    assert master.checkout("removed", holder="ann") == 201
+    master.remove("A", user="ann")
+    assert master.checkout("new", holder="ann") == 201

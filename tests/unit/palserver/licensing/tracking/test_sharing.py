@@ -247,3 +247,20 @@ def test_member_checked_in_with_owner_does_not_inherit_seat():
     master.checkin("owner", "leaving")
     assert master.renew("owner", "staying", "leaving") == ["staying"]
     assert master.seats_in_use() == {"A": 1}
+
+
+def test_reread_with_stricter_dup_group_stops_sharing_across_hosts():
+    master = DispatcherHarness("FEATURE A acme 1 permanent 1 DUP_GROUP=U")
+    assert master.checkout("1", holder="ann@pc") == 201
+    assert master.checkout("2", holder="ann@lab") == 201
+    master.reread("FEATURE A acme 1 permanent 1 DUP_GROUP=UH")
+    assert master.checkout("3", holder="ann@home") == "seats-taken"
+
+
+def test_checkout_does_not_share_users_seat_of_another_feature():
+    master = DispatcherHarness(
+        "FEATURE A acme 1 permanent 1 DUP_GROUP=U\nFEATURE B acme 1 permanent 1 DUP_GROUP=U"
+    )
+    master.checkout("1", holder="ann", feature="A")
+    master.checkout("2", holder="ann", feature="B")
+    assert master.seats_in_use() == {"A": 1, "B": 1}
