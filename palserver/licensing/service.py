@@ -76,10 +76,16 @@ class LicenseRequestDispatcher:
         """The time at which the master must run `expire` again. No lease expires earlier."""
         return self.state.next_expiry
 
-    def handle_request(self, request: Request, *, waited_s: float, now: float) -> RequestDecision:
-        """Handle a request. The caller must apply and store the decision's records."""
+    def handle_request(
+        self, request: Request, *, waited_s: float, now: float, is_read_only: bool = False
+    ) -> RequestDecision:
+        """Handle a request. The caller must apply and store the decision's records.
+
+        With ``is_read_only``, the caller discards the records instead, so they are not indexed.
+        """
         decision = self._dispatch(request, waited_s, now)
-        self.state.update_indexes(decision.records)
+        if not is_read_only:
+            self.state.update_indexes(decision.records)
         return decision
 
     def _dispatch(self, request: Request, waited_s: float, now: float) -> RequestDecision:

@@ -125,7 +125,9 @@ class MasterRequestProcessor:
             return
         if isinstance(request, Checkout) and request.ttl_s and request.ttl_s < MIN_TTL_S:
             request = replace(request, ttl_s=MIN_TTL_S)
-        decision = self.service.handle_request(request, waited_s=waited_s, now=clock.elapsed_s())
+        decision = self.service.handle_request(
+            request, waited_s=waited_s, now=clock.elapsed_s(), is_read_only=self.is_read_only
+        )
         if decision.response.status == HTTPStatus.CONFLICT:
             # Clients treat a denial as final, so delay it until all earlier writes have committed.
             # Otherwise it could be based on grants that are later lost.

@@ -10,7 +10,7 @@ from palserver.model.roles import Role
 from palserver.model.seats import SeatTable
 from palserver.node.master import NOT_COMMITTED, MasterRequestProcessor
 from palserver.store.base import MasterTerm
-from tests.support.simulated.server import SimulatedServer
+from tests.support.simulated.server import DAY_S, SimulatedServer
 
 
 class BlockingSeatStore:
@@ -168,3 +168,16 @@ def test_read_only_master_does_not_confirm_return_of_borrowed_seat(tmp_path):
 
         assert "replaced" not in server.last_response
         assert server.node.master.is_held("borrowed")
+
+
+def test_read_only_master_keeps_refusing_shared_lease_after_license_expires(tmp_path):
+    """The revocation cannot be stored, so each renewal must find the sharing group intact."""
+    with SimulatedServer(tmp_path, "1.0 1-mar-2030 1 DUP_GROUP=U", ttl_s=9 * DAY_S) as server:
+        server.start()
+        server.checkout("owner")
+        server.checkout("member")
+        server.node.master.is_read_only = True
+        server.advance(3 * DAY_S)  # Past the license's last day and the grace period.
+
+        assert server.renew("member") == []
+        assert server.renew("member") == []
