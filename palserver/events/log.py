@@ -68,6 +68,10 @@ class EventLog:
         """Write all buffered events, or set ``is_failing``."""
         if self._buffer:
             await asyncio.to_thread(self._write_buffer)
+        self._record_gap()
+
+    def _record_gap(self) -> None:
+        """Buffer an event that says how many were dropped, once writing works again."""
         if self._dropped_count and not self.is_failing:
             dropped, self._dropped_count = self._dropped_count, 0
             detail = f"{dropped} events are missing: the disk was full or too slow. See debug.log."
@@ -89,6 +93,9 @@ class EventLog:
     def close(self) -> None:
         """Write the remaining events and close the database. Blocks."""
         self._write_buffer()
+        if not self.is_failing:
+            self._record_gap()  # The buffer only has room for it after the first write.
+            self._write_buffer()
         with self._write_lock, self.error_suppressor:
             self._database.close()
 

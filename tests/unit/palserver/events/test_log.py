@@ -87,3 +87,14 @@ def test_each_disk_outage_logs_one_warning(event_log, caplog):
         flush_with_full_disk(event_log)
         asyncio.run(event_log.flush())
         assert caplog.text.count("Cannot write") == outage_count
+
+
+def test_close_reports_dropped_events(tmp_path, monkeypatch):
+    monkeypatch.setattr("palserver.events.log.MAX_BUFFERED_EVENTS", 1)
+    with closing(EventLog(tmp_path)) as event_log:
+        record_events(event_log, "buffered", "dropped", "dropped")
+
+    with closing(EventLog(tmp_path)) as reopened_log:
+        buffered, gap_notice = read_details(reopened_log)
+    assert buffered == "buffered"
+    assert gap_notice.startswith("2 events")
