@@ -24,7 +24,7 @@ Usage: make TARGET      Each target installs what it needs. Times are for two co
 
   demo                start three servers, kill the master, and check that the seat is kept (10 s)
   test                run the linters and the main test suite (4 to 5 min)
-  test-unit           run only the unit tests (1 min)
+  test-unit           run only the unit tests and the license key simulations (1 min)
   test-long           run the long simulations and property tests (7 min)
   test-compat         test compatibility with earlier releases and their files (5 min)
   test-triad          test three real servers on etcd (15 min)
@@ -103,7 +103,7 @@ $(VENV)/.compiled: $(READY)
 
 test-unit: $(READY)
 	$(BIN)/python -m pytest -n auto -p tests.support.plugins.no_processes \
-	    -m 'not (slow or long or real)' tests/unit
+	    -m 'not (slow or long or real)' tests/unit tests/simulation/keys
 
 # Extracts each release's source from the git history.
 test-compat: $(READY) etcd
