@@ -226,8 +226,8 @@ def runtime_imports(tree: ast.AST, *, in_function: bool = False) -> Iterator[Imp
     """Yield the imports in a syntax tree, except those under ``if TYPE_CHECKING``."""
     for node in ast.iter_child_nodes(tree):
         if isinstance(node, ast.If) and last_name(node.test) == "TYPE_CHECKING":
-            for other in node.orelse:
-                yield from runtime_imports(other, in_function=in_function)
+            else_branch = ast.Module(body=node.orelse, type_ignores=[])
+            yield from runtime_imports(else_branch, in_function=in_function)
         elif isinstance(node, ast.Import):
             for alias in node.names:
                 yield ImportStatement(
@@ -245,6 +245,11 @@ def runtime_imports(tree: ast.AST, *, in_function: bool = False) -> Iterator[Imp
                 node,
                 in_function=in_function or isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef),
             )
+
+
+def test_import_in_else_branch_of_type_checking_counts_as_runtime_import() -> None:
+    tree = ast.parse("if TYPE_CHECKING:\n    import ssl\nelse:\n    import socket\n")
+    assert [statement.module for statement in runtime_imports(tree)] == ["socket"]
 
 
 def iter_calls(module: SourceModule) -> Iterator[ast.Call]:
