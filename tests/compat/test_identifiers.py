@@ -11,7 +11,14 @@ import pytest
 
 from palclient.translation.released_texts import list_message_ids
 from tests.compat.source_strings import PACKAGES, message_ids, string_literals, translatable_texts
-from tests.support.releases import CURRENT_SOURCE, DESKTOP_RELEASES, RELEASES, ROOT, release_source
+from tests.support.releases import (
+    CURRENT_SOURCE,
+    DESKTOP_RELEASES,
+    RELEASES,
+    ROOT,
+    SourceTree,
+    release_source,
+)
 
 IDENTIFIERS_FILE = Path(__file__).with_name("released_identifiers.toml")
 
@@ -38,6 +45,17 @@ def test_released_identifiers_still_appear_in_source(package):
 def test_listed_identifiers_exist_in_latest_release(package):
     unreleased = missing_identifiers(release_source(RELEASES[-1]), package)
     assert not unreleased, f"Remove {unreleased} from {IDENTIFIERS_FILE.name} until released."
+
+
+def test_renamed_identifier_is_reported_as_missing(tmp_path):
+    """The old spelling survives only in a variable name and a message, which must not count."""
+    (tmp_path / "palserver").mkdir()
+    (tmp_path / "palserver/fields.py").write_text(
+        'idle_s = ["loan", "idle_seconds", "idle_s is invalid"]', "utf-8"
+    )
+    missing = missing_identifiers(SourceTree(directory=tmp_path), "palserver")
+    assert "idle_s" in missing
+    assert "loan" not in missing
 
 
 @pytest.mark.parametrize("commit", DESKTOP_RELEASES)
