@@ -341,11 +341,11 @@ def test_request_waiting_for_dns_starts_no_task_and_can_be_cancelled() -> None:
 def test_other_thread_can_wake_flow_before_and_during_wait() -> None:
 
     def flow() -> Flow[float]:
-        started_at = monotonic()
+        deadline = monotonic() + 0.02
         # The first two waits have no timer, so only wake() can end them.
-        for wake_at in (None, None, started_at + 0.02):
+        for wake_at in (None, None, deadline):
             assert isinstance((yield FlowStep(wake_at=wake_at)), TimerFired)
-        return monotonic() - started_at
+        return monotonic() - deadline
 
     async def scenario(transport: DefaultTransport) -> None:
         runner = AsyncioFlowRunner(flow(), transport)
@@ -354,7 +354,8 @@ def test_other_thread_can_wake_flow_before_and_during_wait() -> None:
         await yield_to_loop()
         await yield_to_loop()
         await asyncio.to_thread(runner.wake)
-        assert await task >= 0.02
+        overdue_s = await task
+        assert overdue_s >= 0
 
     run_with_leak_check(scenario)
 
