@@ -95,3 +95,9 @@ def test_expiry_of_global_limit_does_not_lift_lockout_of_address(clock):
     count_allowed_attempts(throttle, [f"192.0.2.{number}" for number in range(100)])
     clock.now_s += 60
     assert count_allowed_attempts(throttle, ["198.51.100.7"] * 10) == ATTEMPTS_BEFORE_LOCKOUT
+
+
+def test_attempts_during_lockout_do_not_count_toward_global_limit():
+    throttle = LoginThrottle()
+    count_allowed_attempts(throttle, ["192.0.2.7"] * 100)
+    assert throttle.try_attempt("192.0.2.8") == 0

@@ -1,5 +1,6 @@
-"""Scheduling the expiry of leases that a new master inherits."""
+"""Scheduling and canceling the expiry of leases, including those that a new master inherits."""
 
+from palserver.model.timing import NEVER
 from tests.support.simulated.dispatcher import DispatcherHarness
 
 
@@ -27,3 +28,12 @@ def test_renewal_after_restart_is_not_overwritten_by_expiry_scheduling(monkeypat
     master.renew("a", "b")
     master.advance(100)
     assert master.renew("a", "b") == ["a", "b"]
+
+
+def test_checkin_cancels_timers_of_lease_and_queue_entry():
+    master = DispatcherHarness("FEATURE A acme 1 permanent 1")
+    master.checkout("holder")
+    assert master.checkout("waiter", queue=True) == 202
+    master.checkin("holder", "waiter")
+    master.service.expire(master.now)
+    assert master.service.next_expiry == NEVER

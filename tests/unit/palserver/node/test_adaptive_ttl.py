@@ -221,3 +221,11 @@ def test_extension_is_deferred_while_write_backlog_is_full(server, monkeypatch):
         patch.setattr("palserver.licensing.handlers.renewals.MAX_PENDING_RECORDS", 0)
         assert renewed_ttls(server, "a") == [120]
     assert renewed_ttls(server, "a") == [360]
+
+
+def test_short_ttl_warning_clears_when_load_drops():
+    adaptive_ttl = AdaptiveLeaseTtl(fixed=True)
+    adaptive_ttl.update(LARGE_SITE_HANDSHAKES_S, ttl_s=120, failover_s=0)
+    assert adaptive_ttl.alerts
+    adaptive_ttl.update(handshakes_s=0, ttl_s=120, failover_s=0)
+    assert adaptive_ttl.alerts == []

@@ -181,3 +181,45 @@ def test_read_only_master_keeps_refusing_shared_lease_after_license_expires(tmp_
 
         assert server.renew("member") == []
         assert server.renew("member") == []
+
+
+def test_checked_in_id_is_rejected_until_its_tombstone_is_pruned(server):
+    server.checkin("a")
+    server.advance(1)
+    assert server.checkout("a") == "id-returned"
+    server.advance(DAY_S)
+    assert server.checkout("a") == 201
+
+
+def test_recount_after_reread_finishes_without_client_requests(server, monkeypatch):
+    """Checkouts under a new MAX rule are deferred until all held seats have been counted."""
+    monkeypatch.setattr("palserver.licensing.tracking.seat_counts.COUNT_BATCH_SIZE", 1)
+    server.checkout("a", count=2)
+    server.options.write_text("MAX 3 F USER ann")
+    server.run(server.admin.reread())
+    server.advance(1)
+    assert server.checkout("b") == 201
+
+
+def test_lease_expires_on_time_after_clock_jump(server):
+    """A jump restarts every lease's TTL, but only once."""
+    server.checkout("a")
+    server.set_clock_offset(-DAY_S)
+    server.advance(200)
+    assert server.seats_in_use() == 0
+
+
+def test_small_clock_correction_applies_to_license_expiry(tmp_path):
+    with SimulatedServer(tmp_path, "1.0 1-mar-2030 2") as server:
+        server.start().advance(DAY_S / 2 - 5)  # Five seconds before the license expires.
+        assert server.checkout("a") == 201
+        server.set_clock_offset(10)
+        assert server.checkout("b") == "expired"
+
+
+def test_denial_event_names_current_holder_after_seats_change_hands(server):
+    for holder, denied_user in (("ann", "bob"), ("cy", "dee")):
+        server.checkout(holder, user=holder, count=3)
+        assert server.checkout(denied_user, user=denied_user) == "seats-taken"
+        server.checkin(holder)
+    assert "Held by cy@pc" in str(server.run(server.admin.execute("events", {})))

@@ -1,4 +1,4 @@
-"""Repeated and failed rotations of ``debug.log``."""
+"""Rotating, reopening and dating ``debug.log``."""
 
 from contextlib import closing
 from unittest.mock import patch
@@ -6,6 +6,7 @@ from unittest.mock import patch
 import pytest
 
 from palserver.state_dir.debug_log import DebugLog
+from tests.support.simulated.server import HOUR_S, START_S
 
 LINE_THAT_FILLS_FILE = "x" * 200
 
@@ -35,3 +36,19 @@ def test_logging_continues_after_failed_rotation_without_immediate_retry(debug_l
         debug_log.write(["next line"])
     assert rotate.call_count == 1
     assert "next line" in (tmp_path / "debug.log").read_text()
+
+
+def test_timestamp_line_is_written_once_per_hour(debug_log, tmp_path):
+    for elapsed_s in (0, 1, HOUR_S):
+        with patch("time.time", return_value=START_S + elapsed_s):
+            debug_log.write(["line"])
+    assert (tmp_path / "debug.log").read_text().count("TIMESTAMP") == 2
+
+
+def test_reopened_log_starts_with_timestamp(debug_log, tmp_path):
+    debug_log.write(["old file"])
+    debug_log.close()  # Windows cannot delete an open file.
+    (tmp_path / "debug.log").unlink()
+    debug_log.reopen()
+    debug_log.write(["new file"])
+    assert "TIMESTAMP" in (tmp_path / "debug.log").read_text()

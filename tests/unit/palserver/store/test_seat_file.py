@@ -60,3 +60,21 @@ def test_adopting_lower_term_does_not_lower_stored_term(tmp_path):
         database.adopt_cluster("triad", term=7)
     with closing(SeatDatabase(tmp_path)) as database:
         assert database.term > 50
+
+
+def test_lost_commit_is_detected_without_reopening_database(tmp_path):
+    with closing(SeatDatabase(tmp_path)) as database:
+        database.write([make_seat(0, op=1, holder="a"), make_seat(1, op=2, holder="b")])
+        database._db.execute("DELETE FROM seats WHERE number = 1")
+        with pytest.raises(ConfigError, match="newest records are missing"):
+            list(database.records())
+
+
+def test_failed_attempt_to_begin_term_does_not_use_up_term_number(tmp_path):
+    """A server with a full disk retries every second."""
+    with closing(SeatDatabase(tmp_path)) as database:
+        old_term = database.term
+        database._db.execute("PRAGMA query_only = ON")
+        with pytest.raises(sqlite3.Error):
+            database.begin_term()
+        assert database.term == old_term

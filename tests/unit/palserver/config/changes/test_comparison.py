@@ -320,3 +320,14 @@ def test_reread_rejects_changed_publisher_key_while_seats_are_in_use(server):
     write_signed_license(server, new_key())
     with pytest.raises(ConfigError, match="different key"):
         reread(server)
+
+
+def test_publisher_key_is_remembered_while_its_feature_is_unlicensed(server):
+    original_key = new_key()
+    write_signed_license(server, original_key, feature="F")
+    server.start()
+    write_signed_license(server, original_key, feature="G")
+    reread(server, force=True)
+
+    write_signed_license(server, new_key(), feature="F")
+    assert "no longer signed with the same" in reread_warnings(server, preview=True)

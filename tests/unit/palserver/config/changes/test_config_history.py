@@ -326,3 +326,12 @@ def test_startup_warns_if_tls_mode_change_locks_out_clients(
         assert message in warning
     else:
         assert warnings == []
+
+
+def test_dismissed_startup_warning_about_holder_does_not_return_at_next_poll(server):
+    server.start().checkout("a", user="ann")
+    server.options.write_text("EXCLUDE F USER ann\n")
+    restart(server)
+    reread(server, force=True)
+    server.run(server.admin.refresh_warnings())
+    assert server.warnings("options") == []

@@ -750,3 +750,24 @@ def test_new_address_warning_does_not_suggest_force_while_blocked(tmp_path, monk
         old_peers.stop_all()
         server.run(server.admin.refresh_warnings())
         assert "--force" in server.warnings("files")[0]
+
+
+def test_term_is_raised_only_once_per_run_of_other_standalone_server(server, old_peers):
+    """Otherwise the two servers would outbid each other forever."""
+    serve_once_with_peers_down(server, old_peers)
+    server.start()
+    peer = make_status(PEER_B, triad=[PEER_B], master=PEER_B)
+
+    old_peers.report(replace(peer, incarnation=1, term=5000))
+    assert current_term(server) == 5001
+    old_peers.report(replace(peer, incarnation=1, term=6000))
+    assert current_term(server) == 5001
+    old_peers.report(replace(peer, incarnation=2, term=7000))
+    assert current_term(server) == 7001
+
+
+def test_previous_server_that_keeps_responding_is_not_forgotten(server, old_peers):
+    serve_once_with_peers_down(server, old_peers)
+    server.start().advance(RETENTION_S)
+    old_peers.report(make_status(PEER_B))
+    assert read_server_history(server.settings.state_dir).former.keys() == {PEER_B}

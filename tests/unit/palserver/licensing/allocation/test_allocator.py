@@ -208,3 +208,11 @@ def test_borrowed_seat_is_held_longer_after_clock_is_set_back():
 
     master.advance(1800)
     assert master.checkout("3", holder="bob") == 201
+
+
+def test_reread_without_options_file_lifts_max_rule():
+    license_line = "FEATURE A acme 1 permanent 2"
+    master = DispatcherHarness(license_line, options="MAX 1 A USER ann")
+    master.checkout("1", holder="ann")
+    master.reread(license_line, options="")
+    assert master.checkout("2", holder="ann") == 201

@@ -60,3 +60,21 @@ def test_discarded_leases_do_not_accumulate_in_heap() -> None:
         schedule.set_expiry(str(number), 1.0)
         schedule.discard(str(number))
     assert len(schedule._heap) <= MAX_EXPIRY_CHECKS + 1
+
+
+def test_shortened_lease_expires_before_lease_that_was_ahead_of_it() -> None:
+    schedule = LeaseExpirySchedule()
+    schedule.set_expiry("other", 50.0)
+    schedule.set_expiry("shortened", 100.0)
+    schedule.set_expiry("shortened", 10.0)
+    assert list(schedule.pop_expired(10.0)) == ["shortened"]
+
+
+def test_leases_expire_in_order_after_heap_is_rebuilt() -> None:
+    schedule = LeaseExpirySchedule()
+    schedule.set_expiry("late", 50.0)
+    schedule.set_expiry("early", 10.0)
+    for number in range(2 * MAX_EXPIRY_CHECKS):  # Enough stale entries to cause a rebuild.
+        schedule.set_expiry(str(number), 100.0)
+        schedule.discard(str(number))
+    assert list(schedule.pop_expired(50.0)) == ["early", "late"]

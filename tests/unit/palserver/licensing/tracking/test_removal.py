@@ -122,3 +122,11 @@ def test_removed_seat_no_longer_counts_toward_users_max():
     assert master.checkout("removed", holder="ann") == 201
     master.remove("A", user="ann")
     assert master.checkout("new", holder="ann") == 201
+
+
+def test_removed_id_is_accepted_after_one_week_without_restart():
+    master = DispatcherHarness("FEATURE A acme 1 permanent 1")
+    master.checkout("a", holder="ann")
+    master.remove("A", user="ann")
+    master.advance(8 * DAY_S)
+    assert master.checkout("a", holder="ann") == 201

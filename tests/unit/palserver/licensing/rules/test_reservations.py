@@ -1,0 +1,26 @@
+"""Counting unused reserved seats across checkouts, check-ins and previews."""
+
+from collections import Counter
+
+import pytest
+
+from palserver.licensing.rules.reservations import ReservationCounter
+
+
+@pytest.mark.parametrize("matching_lines", [(1,), (1, 2)])
+def test_released_seat_is_reserved_again(matching_lines):
+    reservations = ReservationCounter({1: 1, 2: 1})  # Lines 1 and 2 each reserve one seat.
+    reservations.add(matching_lines, seats=1)
+    reservations.add(matching_lines, seats=-1)
+
+    assert reservations.unused_by_line() == {1: 1, 2: 1}
+    _, still_reserved = reservations.preview_checkout(rules=(), count=1, tentative_seats=Counter())
+    assert still_reserved == 2
+
+
+def test_preview_does_not_use_up_reservations():
+    reservations = ReservationCounter({1: 1, 2: 1})
+    queued_seats = Counter({(1, 2): 1})
+    reservations.preview_checkout(rules=(1,), count=1, tentative_seats=queued_seats)
+    assert reservations.unused_by_line() == {1: 1, 2: 1}
+    assert queued_seats == {(1, 2): 1}
