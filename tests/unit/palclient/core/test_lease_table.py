@@ -118,6 +118,16 @@ def test_renewal_interval_is_third_of_ttl_minus_jitter(random: float, expected: 
     assert renewer.events == []
 
 
+def test_each_renewal_draws_new_jitter() -> None:
+    """The interval is 54 s for the initial random number 0, and 60 s for 1."""
+    renewer = SimulatedLeaseRenewer(random=0.0)
+    renewer.add_leases("a")
+    renewer.triad.random = 1.0
+    renewer.advance_to(120.0)
+
+    assert [at for at, _ in renewer.requests_of_kind("renewals")] == [54.0, 114.0]
+
+
 def test_renewal_batches_leases_that_are_nearly_due() -> None:
     """A lease is due after 60 s, and may join another lease's renewal after 54 s."""
     renewer = SimulatedLeaseRenewer(random=1.0)
@@ -805,6 +815,18 @@ def test_reclaim_stays_pending_when_retry_is_denied(first_reply: dict[str, Any])
 
     assert record.denial == "seats-taken"
     assert record.claim_pending
+
+
+def test_denied_reclaim_is_not_left_pending() -> None:
+    renewer = SimulatedLeaseRenewer()
+    record = renewer.add_leases("a")
+    renewer.triad.set_behavior(
+        "primary", master_responding(renewals=all_leases_unknown, claim=problem_body("seats-taken"))
+    )
+    renewer.advance_to(55.0)  # The reclaim follows the renewal at 54 s.
+
+    assert record.denial == "seats-taken"
+    assert not record.claim_pending
 
 
 def test_removing_lease_twice_is_harmless() -> None:

@@ -1,0 +1,53 @@
+"""Sessions that leave and rejoin their pool."""
+
+import pytest
+
+from palclient import CheckoutDenied
+from tests.support.simulated.clients import TTL_S
+
+
+def test_renewal_count_is_unchanged_by_retiring_and_reactivating_session(scenario):
+    session = scenario.client._provider.open()
+    with scenario.checkout():
+        scenario.simulation.advance(TTL_S)
+    renewals = session.counters.renewals
+    assert renewals > 0
+
+    for _ in range(2):
+        session.retire()
+        assert session.pool.sessions == []
+        assert session.counters.renewals == renewals
+        session.reactivate()
+        assert session.counters.renewals == renewals
+
+
+def test_session_that_was_too_busy_to_retire_can_retire_later(scenario):
+    session = scenario.client._provider.open()
+    with scenario.checkout():
+        session.retire()
+        assert session.pool.sessions == [session]
+
+    session.retire()
+    assert session.pool.sessions == []
+
+
+def test_session_is_unused_after_denied_checkout(scenario):
+    with pytest.raises(CheckoutDenied):
+        scenario.checkout(version="99")
+    assert scenario.client._provider.open().is_unused
+
+
+def test_session_is_unused_after_checkin_of_lease_that_moved_from_trial(scenario):
+    scenario.old_server.is_down = True
+    with scenario.checkout(scenario.make_client_with_trial()) as lease:
+        assert lease.is_trial
+        scenario.old_server.is_down = False
+        lease.refresh()
+    assert lease._session.is_unused
+
+
+def test_session_is_unused_after_unconfirmed_borrow_is_undone(borrower):
+    with borrower.checkout() as lease:
+        borrower.fail_with_fault("drop-responses", lease.borrow, for_s=3600)
+        borrower.simulation.advance(TTL_S)  # The network recovers meanwhile.
+    assert lease._session.is_unused
