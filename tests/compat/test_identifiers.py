@@ -49,8 +49,9 @@ def test_listed_identifiers_exist_in_latest_release(package):
 
 def test_renamed_identifier_is_reported_as_missing(tmp_path):
     """The old spelling survives only in a variable name and a message, which must not count."""
-    (tmp_path / "palserver").mkdir()
-    (tmp_path / "palserver/fields.py").write_text(
+    package = tmp_path / "palserver"
+    package.mkdir()
+    (package / "fields.py").write_text(
         'idle_s = ["loan", "idle_seconds", "idle_s is invalid"]', "utf-8"
     )
     missing = missing_identifiers(SourceTree(directory=tmp_path), "palserver")
