@@ -171,6 +171,9 @@ def test_unreadable_journal_directory_fails_listing_but_not_cleanup(
             monkeypatch.setenv(name, str(directory))
         journal_directory = get_journal_directory()
         journal_directory.mkdir(parents=True)
+        # This also imports the command, which "nobody" cannot do if Python is in root's home.
+        assert cli.main(["redirect", "--journals"]) == ExitCode.OK
+
         journal_directory.chmod(0)
         with as_nobody():
             assert clean_up_killed_runs() == ()
@@ -238,7 +241,9 @@ def test_listed_state_and_counts_follow_last_journal_event(tmp_path, event, writ
 
     (run,) = list_runs()
 
-    assert (run.state, run.written, run.files) == (state, written_count, 3)
+    assert run.state == state
+    assert run.written == written_count
+    assert run.files == 3
 
 
 def test_runs_are_listed_newest_first(tmp_path):
@@ -262,7 +267,9 @@ def test_cleanup_counts_files_that_killed_undo_had_restored(tmp_path):
 
     (run,) = clean_up_killed_runs()
 
-    assert (run.state, run.written, run.files) == ("partly undone", 1, 3)
+    assert run.state == "partly undone"
+    assert run.written == 1
+    assert run.files == 3
     assert len(undo_redirect(journal).of(Status.CHANGED)) == 2
 
 

@@ -284,6 +284,9 @@ def test_unreadable_license_error_names_current_account():
         SimulatedServer(directory, "1.0 permanent 5") as server,
     ):
         start_with_settings(server, "state-dir = state")
+        # Trigger the lazy imports now: "nobody" cannot read a Python that is in root's home.
+        server.run(server.admin.reread())
+
         (directory / "order.lic").touch(mode=0o000)
         for path in directory / "palserver.ini", server.license:
             path.chmod(0o644)
