@@ -229,7 +229,8 @@ def test_warning_about_private_file_names_mode_and_readers(tmp_path, mode, names
     (warning,) = check_readable(str(path))
     assert f"{mode:04o}" in warning.message
     assert ("group" in warning.message) is names_group
-    assert (warning.line, warning.column) == (1, 1)
+    assert warning.line == 1
+    assert warning.column == 1
 
 
 @pytest.mark.parametrize(

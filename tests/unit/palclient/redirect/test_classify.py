@@ -35,7 +35,8 @@ def test_entry_with_strongest_evidence_classifies_whole_file():
     for value, rule in rules_by_value.items():
         classifications += classify_ini(f"[Main]\nSERVERNAME={value}")
         strongest = choose_classification(classifications)
-        assert (strongest.entry.value, strongest.rule) == (value, rule)
+        assert strongest.entry.value == value
+        assert strongest.rule == rule
 
 
 @pytest.mark.parametrize("has_selected_name", [False, True])

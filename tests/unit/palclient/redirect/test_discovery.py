@@ -253,7 +253,8 @@ def test_candidate_is_tree_only_if_pattern_starts_with_double_star(parts, is_tre
 def test_glob_is_split_before_first_wildcard_component(pattern, directory, parts):
     argument = CandidatePath(order=0, path=pattern, is_explicit=True)
     (candidate,) = visit_path(argument, ServerNameEditOptions()).candidates
-    assert (candidate.path, candidate.parts) == (directory, parts)
+    assert candidate.path == directory
+    assert candidate.parts == parts
 
 
 def test_glob_ignores_files_and_directories_that_lack_literal_name(tmp_path):

@@ -283,7 +283,8 @@ def test_add_creates_third_party_file_only_if_user_named_it(tmp_path, path_type,
 @pytest.mark.parametrize("value, column", [("1@ab ;old", 17), ("1@abcde;old one", 19)])
 def test_inline_comment_warning_points_at_semicolon(tmp_path, value, column):
     (warning,) = plan_change(write_ini(tmp_path, text=f"[A]\nSERVERNAME={value}")).warnings
-    assert (warning.line, warning.column) == (2, column)
+    assert warning.line == 2
+    assert warning.column == column
 
 
 def test_list_that_starts_with_bare_host_gets_no_comment_warning(tmp_path):

@@ -37,4 +37,5 @@ def test_timeout_becomes_failed_outcome_of_its_file(tmp_path, was_attempted, why
     timeout = TimeoutResult(was_attempted=was_attempted)
     outcomes = dict(run_changes([(7, change)], work=lambda *_: timeout, limits=BatchLimits()))
     assert outcomes[7].path == change.path
-    assert (outcomes[7].status, outcomes[7].why) == (Status.FAILED, why)
+    assert outcomes[7].status == Status.FAILED
+    assert outcomes[7].why == why

@@ -57,7 +57,8 @@ def test_undo_of_modified_value_is_skipped_and_reports_intended_change(registry,
     history = [make_change(old=f"{port}@lic", new=f"{port + 1}@lic") for port in (1, 2, 3)]
     outcome = plan_value_restore(history, with_diff=False)
     assert outcome.why is Why.CHANGED_SINCE
-    assert (outcome.old, outcome.new) == ("4@lic", "1@lic")
+    assert outcome.old == "4@lic"
+    assert outcome.new == "1@lic"
 
 
 @pytest.mark.parametrize(

@@ -50,4 +50,6 @@ def test_change_has_one_hard_link_by_default():
 def test_added_warning_points_at_servername_line_or_start_of_file(servername_line, warning_line):
     outcome = FileOutcome(path="x.ini", status=Status.CHANGED, line=servername_line)
     (warning,) = with_warnings(outcome, ["check it"]).warnings
-    assert (warning.line, warning.column, warning.message) == (warning_line, 1, "Check it.")
+    assert warning.line == warning_line
+    assert warning.column == 1
+    assert warning.message == "Check it."

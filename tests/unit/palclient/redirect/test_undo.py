@@ -145,7 +145,8 @@ def test_undo_of_several_runs_reports_latest_and_original_values(tmp_path):
     for servername in ("1@first", "1@second", "1@third"):
         plan_redirect(path, to=servername).apply(journal=tmp_path / "journal")
     outcome = single_outcome(undo_redirect(tmp_path / "journal"))
-    assert (outcome.old, outcome.new) == ("1@third", OLD_TRIAD)
+    assert outcome.old == "1@third"
+    assert outcome.new == OLD_TRIAD
 
 
 @pytest.mark.parametrize("first, second", [("1@a", "1@bb"), ("1@bb", "1@a")])
