@@ -11,7 +11,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.support.simulated.dispatcher import DAY_S
-from tests.support.simulated.orders import MultiLicenseHarness
+from tests.support.simulated.orders import MultiLicenseDispatcherHarness
 
 STEPS = 40
 DUP_GROUPS_BY_SCENARIO = {
@@ -119,7 +119,7 @@ class PoolSimulation:
         self.serial = 0
         self.orders_expire = seed % 3 == 0
         self.lines = [self._make_random_line() for _ in range(self.rng.randint(2, 3))]
-        self.master = MultiLicenseHarness([*map(str, self.lines)], ttl_s=DAY_S)
+        self.master = MultiLicenseDispatcherHarness([*map(str, self.lines)], ttl_s=DAY_S)
         self.checkouts = {}
         self.borrow_ids = set()
         self.violations = {}

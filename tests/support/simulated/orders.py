@@ -10,7 +10,7 @@ from palserver.licensing.rules.pool_lines import build_pool_lines
 from tests.support.simulated.dispatcher import LICENSE_HEADER, DispatcherHarness
 
 
-class MultiLicenseHarness(DispatcherHarness):
+class MultiLicenseDispatcherHarness(DispatcherHarness):
     """A `DispatcherHarness` whose ``lines`` are a list with the text of each license file."""
 
     def _load_files(self, lines, options):

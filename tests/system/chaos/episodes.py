@@ -36,7 +36,7 @@ leases may be in progress, and a first attempt of TTL/12 before each.
 MAX_RESPONSE_BYTES = 600
 
 
-class NodeProtocol(Protocol):
+class TriadNodeInterface(Protocol):
     """The node interface that episodes rely on."""
 
     @property
@@ -64,15 +64,15 @@ class NodeProtocol(Protocol):
         """Send SIGCONT."""
 
 
-class TriadProtocol(Protocol):
+class TriadInterface(Protocol):
     """The triad interface that episodes rely on, whether the nodes are local or remote."""
 
     @property
-    def nodes(self) -> Sequence[NodeProtocol]:
+    def nodes(self) -> Sequence[TriadNodeInterface]:
         """Return primary, secondary and tertiary."""
 
     @property
-    def primary(self) -> NodeProtocol:
+    def primary(self) -> TriadNodeInterface:
         """Return the node that is master whenever it can be."""
 
     @property
@@ -99,14 +99,14 @@ class TriadProtocol(Protocol):
     def usage(self) -> dict[str, Any]:
         """Return the master's report of the seats in use."""
 
-    def wait_for_master(self, timeout: float) -> NodeProtocol:
+    def wait_for_master(self, timeout: float) -> TriadNodeInterface:
         """Wait until a node serves."""
 
-    def wait_until_serving(self, timeout: float) -> NodeProtocol:
+    def wait_until_serving(self, timeout: float) -> TriadNodeInterface:
         """Wait until a node serves and all others that run follow it."""
 
 
-T = TypeVar("T", bound=TriadProtocol)
+T = TypeVar("T", bound=TriadInterface)
 
 
 @dataclass(slots=True)
@@ -142,7 +142,7 @@ class FaultInjectionContext(Generic[T]):
                 raise StuckError(f"timeout after {WAIT_TIMEOUT_S:g} s: {description}")
             threading.Event().wait(POLL_INTERVAL_S)
 
-    def wait_until_master(self, node: NodeProtocol) -> None:
+    def wait_until_master(self, node: TriadNodeInterface) -> None:
         """Block until this node serves and all other running nodes follow it."""
         self.wait_until(
             lambda: self.triad.wait_until_serving(WAIT_TIMEOUT_S) is node, f"the {node.role} serves"

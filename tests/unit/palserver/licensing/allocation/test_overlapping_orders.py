@@ -18,7 +18,7 @@ from palclient.licenses.validation import validate_files
 from palserver.model.license_lines import all_spans, covers_version
 from tests.support.simulated.dispatcher import DAY_S, LICENSE_HEADER
 from tests.support.simulated.orders import (
-    MultiLicenseHarness,
+    MultiLicenseDispatcherHarness,
     package_lines,
 )
 
@@ -38,7 +38,7 @@ TWO_V2_SEATS = "FEATURE A acme 2.0 31-dec-2030 2"
 )
 def test_partial_upgrade_does_not_increase_total_seats(files, versions, expected_grants):
     """The license files have ten seats for version 1.0, and an upgrade of two to version 2.0."""
-    master = MultiLicenseHarness(files)
+    master = MultiLicenseDispatcherHarness(files)
     assert [
         master.checkout_until_denied(version=version) for version in versions
     ] == expected_grants
@@ -47,7 +47,7 @@ def test_partial_upgrade_does_not_increase_total_seats(files, versions, expected
 
 
 def test_last_expiring_order_is_used_first_and_grants_report_terms():
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [
             "FEATURE A acme 1.0 30-jun-2030 3 VENDOR_STRING=old",
             "FEATURE A acme 2.0 31-dec-2030 2 VENDOR_STRING=new",
@@ -70,7 +70,9 @@ TEN_EXPIRING_V1_SEATS = "FEATURE A acme 1.0 2-jan-2030 10"
 @pytest.mark.parametrize("expiry", ["31-dec-2030", "permanent"])
 def test_old_version_users_are_relocated_to_free_upgrade_seats(expiry):
     """The first users get the two 2.0 seats, because that order expires last. The total is ten."""
-    master = MultiLicenseHarness([TEN_EXPIRING_V1_SEATS, f"FEATURE A acme 2.0 {expiry} 2"])
+    master = MultiLicenseDispatcherHarness(
+        [TEN_EXPIRING_V1_SEATS, f"FEATURE A acme 2.0 {expiry} 2"]
+    )
     assert master.checkout("a", holder="a", version="1.0") == 201
     assert master.checkout("b", holder="b", version="1.0") == 201
     assert master.checkout("c", holder="c", version="1.0") == 201
@@ -81,7 +83,7 @@ def test_old_version_users_are_relocated_to_free_upgrade_seats(expiry):
 @pytest.mark.parametrize("count", [1, 2, 3])
 def test_relocated_lease_expires_with_its_new_line(count):
     """Users of 2.0 push the lease "old" from the permanent line to one that lasts two days."""
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [TEN_EXPIRING_V1_SEATS, f"FEATURE A acme 2.0 permanent {count}"], ttl_s=9 * DAY_S, grace_s=1
     )
     assert master.checkout("old", count=count, version="1.0") == 201
@@ -104,7 +106,7 @@ TWO_SHARED_V2_SEATS = "FEATURE A acme 2.0 permanent 2 DUP_GROUP=U"
 @pytest.mark.parametrize("restart", [False, True])
 def test_relocated_group_keeps_sharing_its_seat(restart):
     """Bob needs the only 2.0 seat, so Ann's two checkouts move to a 1.0 seat together."""
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [TEN_SHARED_V1_SEATS, ONE_SHARED_V2_SEAT], ttl_s=9 * DAY_S, grace_s=1
     )
     assert master.checkout("a", holder="ann", version="1.0") == 201
@@ -129,7 +131,7 @@ def test_relocated_group_keeps_sharing_its_seat(restart):
 
 def test_group_running_new_version_is_not_relocated():
     """Ann runs both versions on the only 2.0 seat, so she cannot move to a 1.0 seat for Bob."""
-    master = MultiLicenseHarness([TEN_SHARED_V1_SEATS, ONE_SHARED_V2_SEAT])
+    master = MultiLicenseDispatcherHarness([TEN_SHARED_V1_SEATS, ONE_SHARED_V2_SEAT])
     assert master.checkout("1.0", holder="ann", version="1.0") == 201
     assert master.checkout("2.0", holder="ann", version="2.0") == 201
     assert master.checkout("new", holder="bob", version="2.0") == "seats-taken"
@@ -137,7 +139,7 @@ def test_group_running_new_version_is_not_relocated():
 
 def test_group_is_not_relocated_for_its_own_checkout():
     """Ann and Bob hold the two 2.0 seats. Moving Ann's 1.0 checkout cannot give her both."""
-    master = MultiLicenseHarness([TEN_SHARED_V1_SEATS, TWO_SHARED_V2_SEATS])
+    master = MultiLicenseDispatcherHarness([TEN_SHARED_V1_SEATS, TWO_SHARED_V2_SEATS])
     assert master.checkout("a", holder="ann", version="1.0") == 201
     assert master.checkout("b", holder="bob", version="2") == 201
     assert master.checkout("c", holder="ann", version="2.0", count=2) == "seats-taken"
@@ -146,7 +148,7 @@ def test_group_is_not_relocated_for_its_own_checkout():
 @pytest.mark.parametrize("lease_ids, expected", [("a", 201), ("ab", "seats-taken")])
 def test_only_unshared_seat_is_relocated_to_line_without_sharing(lease_ids, expected):
     """Bob gets the 2.0 seat only if Ann has one checkout, as the 1.0 line has no DUP_GROUP."""
-    master = MultiLicenseHarness([TEN_EXPIRING_V1_SEATS, ONE_SHARED_V2_SEAT])
+    master = MultiLicenseDispatcherHarness([TEN_EXPIRING_V1_SEATS, ONE_SHARED_V2_SEAT])
     assert {master.checkout(lease_id, holder="ann", version="1.0") for lease_id in lease_ids} == {
         201
     }
@@ -156,7 +158,7 @@ def test_only_unshared_seat_is_relocated_to_line_without_sharing(lease_ids, expe
 
 def test_checkout_too_large_for_shared_line_takes_separate_seats():
     """Ann holds the only seat that can be shared, and then requests two seats."""
-    master = MultiLicenseHarness([TEN_EXPIRING_V1_SEATS, ONE_SHARED_V2_SEAT])
+    master = MultiLicenseDispatcherHarness([TEN_EXPIRING_V1_SEATS, ONE_SHARED_V2_SEAT])
     assert master.checkout("a1", holder="ann", version="1.0", count=1) == 201
     assert master.checkout("a2", holder="ann", version="1.0", count=2) == 201
     assert len(master.table.seats_held_by("a2")) == 2
@@ -166,7 +168,7 @@ def test_checkout_too_large_for_shared_line_takes_separate_seats():
 @pytest.mark.parametrize("bob_seats", [1, 2])
 def test_multi_seat_group_is_relocated_and_keeps_sharing(bob_seats):
     """Ann's 1.0 checkouts share both 2.0 seats, until users of 2.0 push them to the 1.0 line."""
-    master = MultiLicenseHarness([TEN_SHARED_V1_SEATS, TWO_SHARED_V2_SEATS])
+    master = MultiLicenseDispatcherHarness([TEN_SHARED_V1_SEATS, TWO_SHARED_V2_SEATS])
     assert master.checkout("a2", holder="ann", version="1.0", count=2) == 201
     assert master.checkout("a1", holder="ann", version="1.0", count=1) == 201
     assert master.checkout("new", holder="bob", version="2.0", count=bob_seats) == 201
@@ -191,7 +193,7 @@ def test_borrowed_seat_is_relocated_only_if_its_members_can_move(v1_line, member
 
     She can move only if "b" runs 1.0 and the 1.0 line allows sharing.
     """
-    master = MultiLicenseHarness([f"{v1_line} BORROW", f"{ONE_SHARED_V2_SEAT} BORROW"])
+    master = MultiLicenseDispatcherHarness([f"{v1_line} BORROW", f"{ONE_SHARED_V2_SEAT} BORROW"])
     assert master.checkout("a", holder="ann", version="1.0") == 201
     assert master.checkout("b", holder="ann", version=member_version) == 201
     master.checkout("loan", holder="ann", version="1.0", for_s=60, replaces="a")
@@ -204,7 +206,7 @@ def test_member_of_relocated_borrowed_seat_expires_with_new_line():
 
     Bob needs 2.0, so she is moved to a 1.0 line that lasts two days. Lease "b" must expire with it.
     """
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [f"{TEN_SHARED_V1_SEATS} BORROW", f"{ONE_SHARED_V2_SEAT} BORROW"],
         ttl_s=9 * DAY_S,
         grace_s=1,
@@ -228,14 +230,18 @@ def test_member_of_relocated_borrowed_seat_expires_with_new_line():
 
 def test_borrowed_seat_is_not_relocated_to_line_that_expires_sooner():
     """Both 2.0 seats are borrowed for five days, but the 1.0 line lasts only two."""
-    master = MultiLicenseHarness([f"{TEN_EXPIRING_V1_SEATS} BORROW", f"{TWO_V2_SEATS} BORROW"])
+    master = MultiLicenseDispatcherHarness(
+        [f"{TEN_EXPIRING_V1_SEATS} BORROW", f"{TWO_V2_SEATS} BORROW"]
+    )
     assert master.checkout("loan", count=2, version="1.0", for_s=5 * DAY_S) == 201
     assert master.checkout_until_denied(version="2.0") == 0
 
 
 def test_sort_keyword_overrides_preferred_order():
     """With sort=1, a user of 1.0 takes a 1.0 seat, which leaves both 2.0 seats free."""
-    master = MultiLicenseHarness(["FEATURE A acme 1.0 30-jun-2030 3 sort=1", TWO_V2_SEATS])
+    master = MultiLicenseDispatcherHarness(
+        ["FEATURE A acme 1.0 30-jun-2030 3 sort=1", TWO_V2_SEATS]
+    )
     assert master.checkout("a", version="1.0") == 201
     assert master.checkout_until_denied(version="2.0") == 2
 
@@ -264,7 +270,7 @@ def test_sort_is_advised_if_old_version_users_can_block_upgrade(
 
 
 def test_checkout_count_is_limited_to_largest_order_for_version():
-    master = MultiLicenseHarness([TEN_V1_SEATS, TWO_V2_SEATS])
+    master = MultiLicenseDispatcherHarness([TEN_V1_SEATS, TWO_V2_SEATS])
     assert master.checkout("a", count=11) == "too-many-asked"
     assert master.last_response["total"] == 10
     assert master.checkout("a", count=3, version="2") == "too-many-asked"
@@ -274,7 +280,7 @@ def test_checkout_count_is_limited_to_largest_order_for_version():
 
 def test_old_version_add_on_adds_no_seats_for_newer_version():
     """The two FEATURE orders overlap and give three seats. The INCREMENT adds two for 1.0."""
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [
             "FEATURE A acme 2.0 permanent 3",
             "FEATURE A acme 3.0 31-dec-2030 3",
@@ -288,7 +294,7 @@ def test_old_version_add_on_adds_no_seats_for_newer_version():
 
 def test_holder_is_relocated_to_add_on_to_free_upgrade_seats():
     """The 1.0 order and its upgrade allow two users in total. The INCREMENT adds two for 1.0."""
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         ["FEATURE A acme 1.0 permanent 2", TWO_V2_SEATS, "INCREMENT A acme 1.0 permanent 2 SN=1"]
     )
     assert master.checkout("old", count=2, version="1.0") == 201
@@ -306,7 +312,7 @@ def test_holder_is_relocated_to_add_on_to_free_upgrade_seats():
 def test_only_order_with_borrow_keyword_can_be_borrowed():
     """Two orders overlap for ten seats in total. Only the two-seat order allows borrowing."""
     files = [TEN_V1_SEATS, f"{TWO_V2_SEATS} BORROW=48"]
-    master = MultiLicenseHarness(files)
+    master = MultiLicenseDispatcherHarness(files)
     # Borrowing for five days from January 1 is capped at that order's 48 hours.
     assert master.checkout("a", for_s=5 * DAY_S) == 201
     assert master.last_response["borrowed_until"].startswith("2030-01-03")
@@ -323,7 +329,9 @@ def test_only_order_with_borrow_keyword_can_be_borrowed():
 
 def test_borrow_uses_non_preferred_order_only_for_longer_period():
     """The permanent order is preferred, but allows borrowing for only 24 hours."""
-    master = MultiLicenseHarness([f"{TEN_V1_SEATS} BORROW=24", f"{TWO_V2_SEATS} BORROW=240"])
+    master = MultiLicenseDispatcherHarness(
+        [f"{TEN_V1_SEATS} BORROW=24", f"{TWO_V2_SEATS} BORROW=240"]
+    )
     assert master.checkout("a", for_s=DAY_S) == 201
     assert master.last_response["license_expires"] == "permanent"
     assert master.checkout("b", for_s=5 * DAY_S) == 201
@@ -332,7 +340,7 @@ def test_borrow_uses_non_preferred_order_only_for_longer_period():
 
 
 def test_lease_converts_to_borrow_on_other_order_when_pool_is_full():
-    master = MultiLicenseHarness([TEN_V1_SEATS, f"{TWO_V2_SEATS} BORROW"])
+    master = MultiLicenseDispatcherHarness([TEN_V1_SEATS, f"{TWO_V2_SEATS} BORROW"])
     assert master.checkout("lease") == 201
     assert master.checkout_until_denied() == 9
     assert master.checkout("loan", for_s=DAY_S, replaces="lease") == 201
@@ -348,13 +356,15 @@ def test_lease_converts_to_borrow_on_other_order_when_pool_is_full():
 def test_reserve_and_lowwater_are_subtracted_from_largest_order(
     options, checkout_fields, seats_for_others
 ):
-    master = MultiLicenseHarness([f"{TEN_V1_SEATS} BORROW", f"{TWO_V2_SEATS} BORROW"], options)
+    master = MultiLicenseDispatcherHarness(
+        [f"{TEN_V1_SEATS} BORROW", f"{TWO_V2_SEATS} BORROW"], options
+    )
     assert master.checkout_until_denied(**checkout_fields) == seats_for_others
     assert master.checkout_until_denied("ann") == 10 - seats_for_others
 
 
 def test_include_rule_for_upgrade_version_does_not_restrict_old_one():
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [TEN_V1_SEATS, TWO_V2_SEATS], options="INCLUDE A:VERSION=2.0 USER ann"
     )
     assert master.checkout_until_denied(version="1.0") == 10
@@ -378,7 +388,7 @@ def test_overdraft_counts_only_toward_its_own_order(
         f"FEATURE A acme 1.0 permanent {preferred_order} BORROW",
         f"FEATURE A acme 1.0 31-dec-2030 {other_order} BORROW",
     ]
-    master = MultiLicenseHarness(files, options)
+    master = MultiLicenseDispatcherHarness(files, options)
     assert master.pool_usage()["total"] == total
     assert master.pool_usage().get("overdraft", 0) == overdraft
     assert master.checkout_until_denied(for_s=DAY_S) == total - overdraft
@@ -391,7 +401,9 @@ def test_overdraft_counts_only_toward_its_own_order(
 def test_overdraft_is_used_before_order_that_cannot_share_seats(dup_group, expected_expiry):
     """Bob's two checkouts must share a seat. The reported expiry shows which order he got."""
     preferred_order = "FEATURE A acme 1.0 permanent 1 OVERDRAFT=1 DUP_GROUP=U"
-    master = MultiLicenseHarness([preferred_order, f"FEATURE A acme 2.0 31-dec-2030 2 {dup_group}"])
+    master = MultiLicenseDispatcherHarness(
+        [preferred_order, f"FEATURE A acme 2.0 31-dec-2030 2 {dup_group}"]
+    )
     assert master.checkout("ann", holder="ann") == 201
     assert master.checkout("bob", holder="bob") == 201
     assert master.checkout("bob 2", holder="bob") == 201
@@ -405,7 +417,7 @@ def test_component_gets_most_seats_of_any_overlapping_package():
     One order has two packages S, each with four seats of A 1.0 and one of B. The other has three,
     each with one seat of A 2.0 and one of C.
     """
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [
             package_lines("A:1.0:4 B", "30-jun-2030", count=2),
             package_lines("A:2.0 C", "permanent", count=3),
@@ -422,7 +434,7 @@ def test_component_gets_most_seats_of_any_overlapping_package():
 def test_overlapping_suite_orders_share_one_seat_limit():
     """Orders of two and three suites allow three users in total, whichever component they use."""
     suite = "OPTIONS=SUITE"
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [
             package_lines("A B", "30-jun-2030", count=2, attributes=suite),
             package_lines("A", "permanent", count=3, attributes=suite),
@@ -438,7 +450,7 @@ def make_upgraded_suite(old_components, terms=""):
         old_components, "30-jun-2030", count=f"4 {terms}", attributes="OPTIONS=SUITE"
     )
     upgrade = package_lines("A B", "permanent", count=f"2 {terms}", attributes="OPTIONS=SUITE")
-    return MultiLicenseHarness([old_order, upgrade.replace("1.0", "2.0")])
+    return MultiLicenseDispatcherHarness([old_order, upgrade.replace("1.0", "2.0")])
 
 
 @pytest.mark.parametrize("feature", "AB")
@@ -471,7 +483,7 @@ def test_suite_is_not_relocated_to_order_missing_component_in_use(old_components
 
 def test_preferred_suite_is_used_before_non_preferred_package():
     """The permanent order is preferred, although it also costs a seat of the suite."""
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [
             package_lines("A", "30-jun-2030", count=2),
             package_lines("A", "permanent", count=2, attributes="OPTIONS=SUITE"),
@@ -487,7 +499,7 @@ def test_preferred_suite_is_used_when_standalone_line_is_full():
     suite = (
         package_lines("A:2.0", "permanent", count=1, attributes="OPTIONS=SUITE") + " DUP_GROUP=U"
     )
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [package_lines("A B", "30-jun-2030", count=1), suite, "FEATURE A acme 1.0 permanent 1"]
     )
     assert master.checkout("ann", holder="ann") == 201
@@ -504,7 +516,7 @@ def test_free_suite_seat_is_used_instead_of_relocating_holder():
         "FEATURE A acme 2.0 permanent 1",
         "FEATURE A acme 1.0 1-feb-2030 2",
     )
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [
             preferred_order,
             other_order,
@@ -518,7 +530,7 @@ def test_free_suite_seat_is_used_instead_of_relocating_holder():
 
 def test_add_on_expiry_revokes_leases_beyond_largest_order():
     files = [TEN_V1_SEATS, TWO_V2_SEATS, "INCREMENT A acme 1.0 1-jan-2030 2"]
-    master = MultiLicenseHarness(files, ttl_s=9 * DAY_S, grace_s=DAY_S)
+    master = MultiLicenseDispatcherHarness(files, ttl_s=9 * DAY_S, grace_s=DAY_S)
     assert master.checkout_until_denied() == 12
     master.advance(3 * DAY_S)
     assert len(master.renew(*(f"id{number}" for number in range(1, 13)))) == 10
@@ -571,7 +583,7 @@ def test_random_checkouts_agree_with_brute_force_search(with_borrowing):
             )
             for is_order in is_order_flags
         ]
-        master = MultiLicenseHarness(
+        master = MultiLicenseDispatcherHarness(
             [format_license_line(line, serial) for serial, line in enumerate(lines)]
         )
 

@@ -7,7 +7,7 @@ import pytest
 
 from palserver.licensing.tracking.sharing import MAX_REGROUPED_MEMBERS, group_name
 from tests.support.simulated.dispatcher import DAY_S
-from tests.support.simulated.orders import MultiLicenseHarness, package_lines
+from tests.support.simulated.orders import MultiLicenseDispatcherHarness, package_lines
 
 SEATS_TAKEN = "seats-taken"
 for_each_line_kind = pytest.mark.parametrize("kind", ["FEATURE", "INCREMENT"])
@@ -33,7 +33,7 @@ def checkout_for_users(master, users, version, **fields):
 def test_two_versions_share_one_seat_in_either_order(v1_terms, first_version, second_version, kind):
     """One user starts 1.0 and 2.0. Both run on the 2.0 seat until the last is checked in."""
     v1_line = license_line("1.0", seats=1, terms=f"DUP_GROUP=UH {v1_terms}")
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [v1_line, license_line("2.0", seats=1, kind=kind, expiry="31-dec-2030")]
     )
     assert [
@@ -61,7 +61,7 @@ def test_two_versions_share_one_seat_in_either_order(v1_terms, first_version, se
 @for_each_line_kind
 def test_newer_seat_is_available_once_group_stops_using_that_version(kind):
     """Ann's three checkouts share the 2.0 seat. Without her 2.0 checkout, a 1.0 seat suffices."""
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [license_line("1.0", seats=2), license_line("2.0", seats=1, kind=kind)]
     )
     assert master.checkout("1.0", holder="ann", version="1.0") == 201
@@ -77,7 +77,7 @@ def test_newer_seat_is_available_once_group_stops_using_that_version(kind):
 
 def test_group_is_renamed_when_it_moves_to_another_line():
     """Older servers in the same triad decide by the group's name alone who may share its seat."""
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [license_line("1.0", seats=1), license_line("2.0", seats=1, kind="INCREMENT")]
     )
     v1_line, v2_line = master.config.lines["A"]
@@ -101,7 +101,7 @@ def test_group_is_renamed_when_it_moves_to_another_line():
 @pytest.mark.parametrize("options", ["", "MAX 1 A USER ann", "LINGER A 60", "RESERVE 1 A USER ann"])
 def test_holder_starting_newer_version_bypasses_queue(options):
     """The two lines allow one user in total. Ann only exchanges her seat, so Bob loses nothing."""
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [license_line("1.0", seats=1), license_line("2.0", seats=1, expiry="31-dec-2030")], options
     )
     assert master.checkout("1", holder="ann", version="1.0") == 201
@@ -113,7 +113,7 @@ def test_holder_starting_newer_version_bypasses_queue(options):
 @pytest.mark.parametrize("options", ["", "RESERVE 1 A USER bob"])
 def test_group_cannot_upgrade_to_seat_reserved_or_queued_for_other(options):
     """The only 2.0 seat is free, but Bob has reserved it or is waiting for it."""
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [license_line("1.0", seats=1), license_line("2.0", seats=1, kind="INCREMENT")], options
     )
     assert master.checkout("1", holder="ann", version="1.0") == 201
@@ -127,7 +127,7 @@ def test_group_cannot_upgrade_to_seat_reserved_or_queued_for_other(options):
 
 def test_versions_with_different_vendor_strings_do_not_share_seat():
     v2_line = license_line("2.0", seats=1, terms="DUP_GROUP=UH VENDOR_STRING=pro", kind="INCREMENT")
-    master = MultiLicenseHarness([license_line("1.0", seats=1), v2_line])
+    master = MultiLicenseDispatcherHarness([license_line("1.0", seats=1), v2_line])
     assert master.checkout("1.0", version="1.0") == 201
     assert master.checkout("2.0", version="2.0") == 201
     assert master.last_response["vendor_string"] == "pro"
@@ -137,7 +137,7 @@ def test_versions_with_different_vendor_strings_do_not_share_seat():
 def test_group_moved_to_newer_line_expires_with_that_line():
     """Ann's checkouts move to the 2.0 seat, which lasts two days. Bob takes the permanent seat."""
     v2_line = license_line("2.0", seats=1, kind="INCREMENT", expiry="2-jan-2030")
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [license_line("1.0", seats=1), v2_line], ttl_s=9 * DAY_S, grace_s=1
     )
     assert master.checkout("1.0", holder="ann", version="1.0") == 201
@@ -157,7 +157,7 @@ def test_group_moved_to_newer_line_expires_with_that_line():
 @pytest.mark.parametrize("direction", [1, -1])
 def test_group_upgrades_only_seats_that_run_newer_version(direction):
     """One user runs 1.0 on two seats and 2.0 on one, which takes one seat of each version."""
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [license_line("1.0", seats=2), license_line("2.0", seats=1, kind="INCREMENT")]
     )
     for version, count in [("1.0", 2), ("2.0", 1)][::direction]:
@@ -172,7 +172,7 @@ def test_large_group_upgrades_without_rewriting_each_member():
     The size of that write to the seat table must not grow with the number of users.
     """
     terms = "DUP_GROUP=SITE"
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [
             license_line("1.0", seats=1, terms=terms),
             license_line("2.0", seats=1, terms=terms, expiry="31-dec-2030"),
@@ -203,7 +203,7 @@ def test_seat_is_still_shared_after_its_line_is_renewed(renewed_line, restart):
 
     A checkout made after the license is replaced must share it with one that was made before.
     """
-    master = MultiLicenseHarness([license_line("1.0", seats=1)])
+    master = MultiLicenseDispatcherHarness([license_line("1.0", seats=1)])
     assert master.checkout("1", version="1.0") == 201
 
     master.reread([renewed_line])
@@ -218,7 +218,7 @@ def test_seat_shared_by_user_cannot_be_joined_by_host():
     """Cy takes the seat that is shared by host, so Bob gets none, although he is on Ann's host."""
     by_user = license_line("1.0", seats=1, terms="DUP_GROUP=U")
     by_host = license_line("1.0", seats=1, terms="DUP_GROUP=H", kind="INCREMENT")
-    master = MultiLicenseHarness([by_user])
+    master = MultiLicenseDispatcherHarness([by_user])
     assert master.checkout("ann@pc", holder="ann@pc") == 201
     assert master.checkout("ann@lab", holder="ann@lab") == 201
 
@@ -229,7 +229,9 @@ def test_seat_shared_by_user_cannot_be_joined_by_host():
 
 def test_shared_seat_can_be_joined_again_after_borrow_ends():
     """One user's checkouts share the only seat, but no new one can join while it is borrowed."""
-    master = MultiLicenseHarness([license_line("1.0", seats=1, terms="DUP_GROUP=UH BORROW")])
+    master = MultiLicenseDispatcherHarness(
+        [license_line("1.0", seats=1, terms="DUP_GROUP=UH BORROW")]
+    )
     assert master.checkout("a") == 201
     assert master.checkout("b") == 201
     # Convert lease "a" to a seat that is borrowed for 60 s.
@@ -243,7 +245,7 @@ def test_shared_seat_can_be_joined_again_after_borrow_ends():
 
 def test_shared_seat_is_swapped_for_borrowable_one():
     """Ann wants to borrow the seat that her two leases share, but Bob holds the borrowable one."""
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [
             license_line("1.0", seats=1),
             license_line("1.0", seats=1, terms="DUP_GROUP=UH BORROW", kind="INCREMENT"),
@@ -265,7 +267,7 @@ def test_shared_seat_is_swapped_for_borrowable_one():
 @pytest.mark.parametrize("direction", [1, -1])
 def test_sharing_after_reread_does_not_exceed_seats_per_version(direction, restart, kind):
     """Ten users run 1.0 on 2.0 seats. After the reread, only two of them may also start 2.0."""
-    master = MultiLicenseHarness([license_line("2.0", seats=10)])
+    master = MultiLicenseDispatcherHarness([license_line("2.0", seats=10)])
     users = "abcdefghij"
     assert checkout_for_users(master, users=users, version="1.0") == 10
 
@@ -286,7 +288,7 @@ def test_sharing_after_reread_does_not_exceed_seats_per_version(direction, resta
 
 def test_shared_seat_counts_under_highest_version_after_reread():
     """Users a and b run both versions on one seat each, which fills the new 2.0 line."""
-    master = MultiLicenseHarness([license_line("2.0", seats=3)])
+    master = MultiLicenseDispatcherHarness([license_line("2.0", seats=3)])
     assert checkout_for_users(master, users="abc", version="1.0") == 3
     assert checkout_for_users(master, users="ab", version="2.0") == 2
 
@@ -309,7 +311,7 @@ def suite_lines(version, seats, expiry, components="A B"):
 @pytest.mark.parametrize("feature", "AB")
 def test_two_versions_share_one_suite_seat(feature):
     """Users a and b hold both suite seats, of which only one is upgraded to 2.0."""
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [
             suite_lines("1.0", seats=2, expiry="permanent"),
             suite_lines("2.0", seats=1, expiry="31-dec-2030"),
@@ -329,7 +331,7 @@ def test_two_versions_share_one_suite_seat(feature):
 
 def test_suite_seat_is_not_swapped_for_one_missing_component_in_use():
     """The user runs component A, but the suite's upgrade contains only B."""
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [
             suite_lines("1.0", seats=1, expiry="permanent"),
             suite_lines("2.0", seats=1, expiry="31-dec-2030", components="B"),
@@ -348,7 +350,7 @@ def test_renumbered_borrowed_seat_cannot_be_borrowed_twice(terms, replaces):
     her lease (``replaces``).
     """
     add_on = license_line("1.0", seats=1, terms=f"{terms} BORROW", kind="INCREMENT")
-    master = MultiLicenseHarness([license_line("1.0", seats=3, terms=terms), add_on])
+    master = MultiLicenseDispatcherHarness([license_line("1.0", seats=3, terms=terms), add_on])
     assert master.checkout("first", holder="bob", for_s=DAY_S) == 201
 
     master.reread([license_line("1.0", seats=4, terms=terms), add_on])
@@ -365,7 +367,7 @@ def test_renumbered_borrowed_seat_cannot_be_borrowed_twice(terms, replaces):
 def test_old_version_borrow_keeps_newer_seat_after_renumbering():
     """Only the 2.0 seat allows borrowing, so the borrower of 1.0 cannot be moved off it."""
     add_on = license_line("2.0", seats=1, terms="BORROW", kind="INCREMENT")
-    master = MultiLicenseHarness([license_line("1.0", seats=3, terms=""), add_on])
+    master = MultiLicenseDispatcherHarness([license_line("1.0", seats=3, terms=""), add_on])
     assert master.checkout("loan", version="1.0", for_s=DAY_S) == 201
     master.reread([license_line("1.0", seats=4, terms=""), add_on])
     assert master.checkout_until_denied(version="2.0") == 0
@@ -374,7 +376,7 @@ def test_old_version_borrow_keeps_newer_seat_after_renumbering():
 
 def test_excess_borrowed_seats_do_not_block_newer_version():
     """Three seats are borrowed, but the new license allows borrowing only one."""
-    master = MultiLicenseHarness([license_line("1.0", seats=3, terms="BORROW")])
+    master = MultiLicenseDispatcherHarness([license_line("1.0", seats=3, terms="BORROW")])
     assert master.checkout_until_denied(version="1.0", for_s=DAY_S) == 3
     add_ons = [
         license_line("1.0", seats=1, terms="BORROW", kind="INCREMENT"),
