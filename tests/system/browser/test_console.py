@@ -140,6 +140,7 @@ def test_overview_of_large_site_is_legible_and_sortable(page, server):
     page.wait_for_url("**sort=-host")
     page.get_by_role("searchbox").fill("name11")
     page.get_by_text("ws-149.").wait_for(state="detached")
+    # Users name11 and name110 to name119 match, and ws-119 is the last of their hosts.
     assert "ws-119." in page.locator("#seats tbody tr").first.inner_text()
     if "PALCLIENT_REWRITE" in os.environ:
         for width in (1200, 380):
@@ -159,7 +160,10 @@ def test_130_features_fit_on_first_screen(page, server):
 
 
 def test_login_survives_cross_site_link(page, server):
-    """The consoles of a triad link to each other, and their hosts may be different sites."""
+    """An administrator who follows a link from another site must still be logged in.
+
+    The consoles of a triad link to each other, and their hosts may be different sites.
+    """
     set_password(server)
     open_console(page, server.start(), "/console/login")
     log_in(page)

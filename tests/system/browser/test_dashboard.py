@@ -126,7 +126,9 @@ def test_every_fault_in_catalog_has_button(page: Any) -> None:
     node_card(page, "tertiary").get_by_role("button", name="Faults…").click()
     dialog = page.get_by_role("dialog", name="Faults on the tertiary")
     names = {name for name in FAULTS if dialog.get_by_role("button", name=name, exact=True).count()}
+    # Compare the faults themselves, so that one name of each is enough.
     assert {FAULTS[name] for name in names} == set(FAULTS.values())
+    # As a sample, inject one fault with its button, and heal it.
     dialog.get_by_role("button", name="disk_full").click()
     node_card(page, "tertiary").get_by_role("button", name="Heal disk_full").click()
     playwright.expect(node_card(page, "tertiary").get_by_role("listitem")).to_have_count(0)
@@ -169,7 +171,7 @@ def test_holders_are_paginated(page: Any, triad: FakeTriad) -> None:
 
 
 def test_dashboard_reconnects_after_control_port_outage(browser: Any, triad: FakeTriad) -> None:
-    """The connection can drop, for example, while a laptop sleeps."""
+    """The page must report a lost connection, as after a laptop sleeps, and then recover."""
     with Control(triad) as control:
         port = control.port
         page = browser.new_page()

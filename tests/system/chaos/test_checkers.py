@@ -150,6 +150,7 @@ def test_expired_seat_of_frozen_client_may_be_granted_again() -> None:
 
 def test_errors_lost_leases_and_timeouts_are_detected() -> None:
     """Errors and lost leases are tolerated in a frozen client, and a denial is not an error."""
+    # A history that violates each checker. "overtime" exceeds the two-second timeout.
     cases = {
         "error": [requested(at=0), failed(at=2)],
         "lost": [requested(at=0), granted(at=1, seq=1, until=2), entry("lost", at=2.5)],

@@ -121,6 +121,7 @@ def test_extra_grant_in_long_history_is_detected(seed: int) -> None:
 def test_search_raises_at_state_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """The search is bounded, and an undecided history does not count as correct."""
     monkeypatch.setattr(linearizability, "MAX_STATES", 10)
+    # Nine concurrent operations have far more than ten possible states.
     with pytest.raises(SearchLimitError):
         is_linearizable(
             [

@@ -81,6 +81,10 @@ stop.set(), sys.stdin.read()
 
 @pytest.mark.skipif(sys.platform != "linux", reason="Linux only: counts in /proc")
 def test_threads_above_idle_limit_are_leak_until_they_exit() -> None:
+    """A process may have two threads more than at the start, so a third is reported as a leak.
+
+    The child starts with one thread. It prints a line when it is ready for the next step.
+    """
     command = [sys.executable, "-c", THREAD_STARTER]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True) as process:

@@ -22,7 +22,10 @@ from tests.system.chaos.stalls import StallMonitor, read_thread_waits
     ],
 )
 def test_stall_monitor_records_longest_wait(samples, longest_s):
-    """Each sample is (total seconds waited for a CPU, is blocked on disk), one second apart."""
+    """The longest stall is the largest rise in CPU wait, or the longest unbroken disk wait.
+
+    Each sample is (total seconds waited for a CPU, is blocked on disk), one second apart.
+    """
     remaining_samples = iter(samples)
     monitor = StallMonitor(lambda: [1], lambda _: [("thread", *next(remaining_samples))])
     for now in range(len(samples)):

@@ -75,6 +75,7 @@ def test_signal_terminates_job_and_releases_seat(
 def test_job_keeps_seat_while_handling_warning_signals(triad: FakeTriad, tmp_path: Path) -> None:
     """At a run limit, LSF sends SIGUSR2 and SIGINT before SIGTERM, so the job can save its work."""
     with start_job(triad, tmp_path, SIGNAL_HANDLERS + PROGRAM) as child:
+        # The job prints a line once its handlers are installed.
         child.wait_for_line("")
         for signal_name in ("SIGUSR2", "SIGINT"):
             os.killpg(child.pid, signal.Signals[signal_name])

@@ -96,6 +96,7 @@ def crash_on_first_attempt(budget: Any, marker_file: Path) -> None:
 def test_dask_recipe_runs_and_releases_seats(name: str, triad: FakeTriad, tmp_path: Path) -> None:
     with start_module(triad, tmp_path, write_recipe(name, tmp_path).stem) as child:
         assert child.wait_for_exit() == 0, child.stderr
+    # The guide's script prints the results of its three tasks.
     assert child.stdout_lines == ["[5, 5, 4]"]
     assert_released_as_documented(triad, "Dask", "a worker is closed or restarted")
 
@@ -158,12 +159,13 @@ def test_worker_without_seat_hands_back_resource_constrained_tasks(triad: FakeTr
                 "the task is handed back",
             )
         finish.set()
+        # The worker got the freed seat, and then ran the task, which returns its pid.
         assert {task.result()} == holder_pids(triad)
 
 
 @pytest.mark.slow
 def test_restarted_and_closed_workers_release_seats(triad: FakeTriad) -> None:
-    """An adaptive cluster closes its workers with ``scale``."""
+    """Workers must check their seats in on a restart, and when the cluster scales down."""
     from palclient.integrations.dask import SeatPlugin
 
     with dask_cluster(workers=2) as client:
@@ -261,6 +263,7 @@ def test_register_plugin_raises_checkout_errors(triad: FakeTriad) -> None:
             client.register_plugin(SeatPlugin("RUSK", servers=triad.servername))
         with pytest.raises(NoServerReachable):
             client.register_plugin(SeatPlugin(FEATURE, servers="1@127.0.0.1", timeout=0.1))
+        # The task returns the pid of its worker, which must be the holder of the seat.
         task = client.submit(get_worker_pid, 1)
         client.unregister_worker_plugin("palclient-RUSK")
         client.register_plugin(SeatPlugin(FEATURE, servers=triad.servername))
@@ -427,11 +430,16 @@ def test_budget_stops_lending_lost_seat_despite_connection_error(
         # Simulate the loss of one seat.
         monkeypatch.setattr(held_seats.SharedSeatPool, "count", 2)
         wait_until(lambda: budget.lendable == 2, "the lost seat is not lent")
+        # The injected error has been raised.
         assert next(failures, None) is None
 
 
 @pytest.mark.slow
 def test_budget_reuses_seat_of_killed_worker(triad: FakeTriad, tmp_path: Path) -> None:
+    """A task kills its worker while using the budget's only seat, which later tasks still get.
+
+    The first assertion checks that the cluster guide documents this.
+    """
     from palclient.integrations.dask import SeatBudget
 
     assert documented_releases()["Dask budget", "a worker is killed"].startswith(
@@ -452,6 +460,10 @@ def test_budget_reuses_seat_of_killed_worker(triad: FakeTriad, tmp_path: Path) -
 def test_suspended_task_loses_budget_seat_and_raises_lease_lost(
     triad: FakeTriad, tmp_path: Path
 ) -> None:
+    """A suspended task must lose the only seat to another caller, and fail when it resumes.
+
+    The first assertion checks that the cluster guide documents this.
+    """
     assert "gets `LeaseLost`" in documented_releases()["Dask budget", "a task is paused"]
     from palclient.integrations.dask import SeatBudget
 

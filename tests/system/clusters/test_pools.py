@@ -46,7 +46,10 @@ if __name__ == "__main__":
 
 
 def test_joblib_recipe_runs_and_releases_seats(triad: FakeTriad, tmp_path: Path) -> None:
-    """The guide's concurrent.futures recipes run with the other examples, in tests/project/docs."""
+    """Run the cluster guide's joblib script, which prints the results of its three tasks.
+
+    The guide's concurrent.futures recipes run with the other examples, in tests/project/docs.
+    """
     with start_module(triad, tmp_path, write_recipe("joblib_job.py", tmp_path).stem) as child:
         assert child.wait_for_exit() == 0, child.stderr
     assert child.stdout_lines == ["[5, 5, 4]"]

@@ -215,6 +215,10 @@ def test_only_newest_task_fails_renewal_when_budget_loses_seat(
 def test_suspended_task_loses_budget_seat_and_raises_lease_lost(
     triad: FakeTriad, tmp_path: Path
 ) -> None:
+    """A suspended task must lose the only seat to another caller, and fail when it resumes.
+
+    The first assertion checks that the cluster guide documents this.
+    """
     assert "gets `LeaseLost`" in documented_releases()["Ray budget", "a task is paused"]
     import ray
 
@@ -295,6 +299,7 @@ def test_budget_retries_while_its_actor_is_unavailable(triad, monkeypatch):
 
     from palclient.integrations.ray import SeatBudget
 
+    # Closing the budget kills its actor, for which Ray needs the real handle, not the proxy.
     kill = ray.kill
     monkeypatch.setattr(ray, "kill", lambda flaky: kill(flaky.actor))
     with SeatBudget(FEATURE, 1, servers=triad.servername, loan_s=5) as budget:

@@ -56,10 +56,11 @@ def test_gunicorn_releases_seats_on_reload_and_shutdown(triad: FakeTriad, tmp_pa
 
 
 def test_seat_of_killed_gunicorn_worker_expires(triad: FakeTriad, tmp_path: Path) -> None:
-    """This also happens when gunicorn kills a worker that exceeds its timeout."""
+    """A killed worker cannot check in, as when gunicorn kills one that exceeds its timeout."""
     with run_gunicorn(triad, tmp_path) as child:
         for worker in holder_pids(triad):
             os.kill(worker, signal.SIGKILL)
+        # Kill the parent too, or it would start new workers that take seats.
         child.process.kill()
         assert_released_as_documented(triad, "gunicorn", "a worker is killed, or exceeds `timeout`")
 

@@ -108,6 +108,7 @@ def test_array_elements_queue_for_seats_and_all_complete(
     wait_until(lambda: triad.usage()["features"][0]["queued"] == 2, "two of them wait")
     assert seats_in_use(triad) == 3
     job.finish()
+    # Slurm reports "exit code:signal".
     assert [job.wait_for_state("COMPLETED", element) for element in range(1, 6)] == ["0:0"] * 5
     assert seats_in_use(triad) == 0
 
@@ -140,7 +141,8 @@ def test_preempted_job_releases_seat_and_gets_another_when_requeued(
 ) -> None:
     job = SlurmJob(slurm, triad, tmp_path, "--array=1", "--requeue")
     job.wait_started()
-    # A higher-priority job that needs all eight CPUs preempts the first.
+    # A higher-priority job that needs all eight CPUs preempts the first. Its arbitrary exit
+    # code, 5, shows that it ran.
     urgent_job_id = slurm.submit(
         "--partition=urgent", "--ntasks=8", f"--chdir={tmp_path}", "--wrap=exit 5", environment={}
     )
@@ -173,12 +175,13 @@ def test_time_limit_warning_signal_reaches_application(
 def test_suspended_job_loses_seat_and_fails_on_resume(
     slurm: SlurmCluster, triad: FakeTriad, tmp_path: Path
 ) -> None:
-    """The batch script uses ``--on-loss stop``."""
+    """The batch script uses ``--on-loss stop``, so the job must not continue without its seat."""
     job = SlurmJob(slurm, triad, tmp_path, "--array=1")
     job.wait_started()
     slurm.run("scontrol", "suspend", job.id)
     assert_released_as_documented(triad, "`palclient exec`", "the job is suspended (SIGSTOP)")
     slurm.run("scontrol", "resume", job.id)
+    # Slurm reports "exit code:signal".
     assert job.wait_for_state("FAILED") == "1:0"
 
 

@@ -106,7 +106,7 @@ def test_remove_and_report_work_on_standby_and_survive_failover(triad):
 
 
 def test_removing_thousands_of_checkouts_causes_no_failover(triad):
-    """The removals do not fit into one etcd transaction."""
+    """The master must keep its role while it stores more removals than fit one etcd transaction."""
     triad.write_license("HEARTBEAT_INTERVAL=3", F="permanent 3000")
     master = triad.start()
     with ThreadPoolExecutor(8) as pool:

@@ -9,6 +9,7 @@ from tests.support.processes.server_tls import wait_for_renewal, write_certifica
 
 
 def test_leases_survive_rolling_switch_to_tls(triad, tmp_path):
+    """A running triad moves to TLS in two rounds of restarts, and no client loses its seat."""
     tls_flags, ca_file = write_certificate(tmp_path)
     for node in triad.nodes:
         node.command += ["--ttl", 30]

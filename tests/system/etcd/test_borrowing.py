@@ -6,6 +6,7 @@ from tests.support.releases import home_environment
 
 
 def test_seat_borrowed_from_lease_survives_failover(triad, tmp_path, monkeypatch):
+    # Keep the client's records of borrowed seats in a temporary home directory.
     for name, value in home_environment(tmp_path).items():
         monkeypatch.setenv(name, value)
     triad.write_license(F="permanent 2 BORROW=720")

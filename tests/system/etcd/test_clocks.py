@@ -68,9 +68,11 @@ def test_renewal_license_takes_effect_on_all_servers_at_start_date(tmp_path, etc
         assert triad.pool()["total"] == 2
         assert "expires" not in master.warnings()
 
+        # Move all clocks past the renewal's start date.
         for node in triad.nodes:
             set_clock_offset(node, 4 * DAY_S)
         wait_until(lambda: triad.pool()["total"] == 3, "the renewal", TRIAD_TIMEOUT_S)
+        # The next master also has three seats, one of which the first checkout still holds.
         master.kill()
         assert triad.checkout(count=2).status == 201
         assert triad.checkout().status == 409
@@ -97,6 +99,7 @@ def test_license_expiry_follows_majority_of_clocks(tmp_path, etcd):
             "the warning clears",
             TRIAD_TIMEOUT_S,
         )
+        # Both peers' clocks are past the expiry date, so they outvote the master.
         for node in triad.nodes:
             set_clock_offset(node, 0 if node is master else 365 * DAY_S)
         wait_until(lambda: "expired" in master.warnings(), "the license expires", TRIAD_TIMEOUT_S)

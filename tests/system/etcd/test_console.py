@@ -174,6 +174,7 @@ def test_every_console_warns_of_expiring_certificate_on_secondary(triad, tmp_pat
 
 
 def test_events_show_failover_and_gap_left_by_wiped_master(triad):
+    """The event log must show the failover, and warn that the wiped master's events are lost."""
     primary, secondary, tertiary = triad.nodes
     triad.write_license("HEARTBEAT_INTERVAL=2")  # so that a stall adds no change of master
     triad.start()
@@ -184,6 +185,7 @@ def test_events_show_failover_and_gap_left_by_wiped_master(triad):
     shutil.rmtree(primary.state_dir)
     triad.start(primary)
 
+    # "20" is the start of the date on which the gap ends.
     for node in (primary, tertiary):
         result = node.run_command("events", "--denied", "--user", "ann")
         assert f"The events from {primary.servername} are missing up to 20" in result.stderr

@@ -81,7 +81,10 @@ def test_graceful_stop_hands_over_without_waiting_for_failover_time(triad):
 
 
 def test_seats_queue_and_returned_ids_survive_master_crash(triad):
-    """The batch of returns and the seat counts exceed the limits of one etcd transaction."""
+    """A new master must know the held seats, the queue and the IDs that were checked in.
+
+    The batch of returns and the seat counts exceed the limits of one etcd transaction.
+    """
     triad.write_license(F="permanent 11000", G="permanent 400")
     triad.start()
 

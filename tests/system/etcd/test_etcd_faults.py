@@ -42,6 +42,7 @@ def relayed_triad(tmp_path):
 def test_triad_refuses_checkouts_only_while_etcd_has_no_quorum(tmp_path):
     with EtcdCluster(tmp_path) as etcd, PalserverTriad(tmp_path, etcd) as triad:
         triad.start()
+        # Take four of the five seats. Two are checked in at the end, which leaves three free.
         held = triad.checkout(count=2).body
         triad.checkout(count=2)
 
@@ -50,6 +51,7 @@ def test_triad_refuses_checkouts_only_while_etcd_has_no_quorum(tmp_path):
         assert_doctor_reports(triad, f"Cannot reach etcd at {etcd.urls[0]}:")
         assert triad.checkin(new_checkout_id()).status == 200
 
+        # Losing a second member costs the quorum, so every server refuses checkouts.
         etcd.members[1].kill()
         assert_doctor_reports(triad, "etcd has no quorum")
         for node in triad.nodes:
@@ -127,6 +129,7 @@ def test_triad_starts_when_etcd_is_far_over_quota(triad, etcd):
 
 
 def test_slow_etcd_is_reported_and_retried_checkout_counts_once(relayed_triad):
+    """A checkout that slow etcd may or may not have stored must take its seats once if retried."""
     relayed_triad.start()
     relayed_triad.etcd.relays.delay_s = 0.55
     checkout_id = new_checkout_id()
@@ -134,11 +137,15 @@ def test_slow_etcd_is_reported_and_retried_checkout_counts_once(relayed_triad):
     assert_doctor_reports(relayed_triad, "etcd is slow")
     relayed_triad.etcd.heal()
     assert relayed_triad.checkout(checkout_id, count=2).status in {200, 201}
+    # Two of the five seats are in use, not four.
     assert_recovers(relayed_triad, free_seats=3)
 
 
 def test_standby_reloads_seat_table_after_missing_compacted_changes(relayed_triad):
-    """The 1,100 seats of G make the reload span several pages."""
+    """A standby must reload all seats if etcd has compacted the changes that it missed.
+
+    The 1,100 seats of G make the reload span several pages.
+    """
     relayed_triad.write_license(F="permanent 5", G="permanent 1100")
     master = relayed_triad.start()
     etcd = relayed_triad.etcd
@@ -152,10 +159,12 @@ def test_standby_reloads_seat_table_after_missing_compacted_changes(relayed_tria
     with ThreadPoolExecutor(32) as threads:
         list(threads.map(lambda _: master.checkout(feature="G"), range(1100)))
     granted = relayed_triad.pool("G")["in_use"]
+    # Discard the history up to the current revision, then let the secondary take over.
     etcd.etcdctl("compact", etcd.call("kv/range", key="AA==")["header"]["revision"])
 
     etcd.heal()
     master.stop()
+    # It knows of the check-in and the later checkout: two of the five seats of F are in use.
     assert_recovers(relayed_triad, free_seats=3)
     assert relayed_triad.pool("G")["in_use"] == granted > 1000
 

@@ -45,6 +45,7 @@ def triad(tmp_path, etcd):
 
 
 def connect(server, headers):
+    """Return an HTTP client for one server, which sends ``headers`` with every request."""
     url = f"http://{server.host}:{server.port}"
     return httpx.Client(base_url=url, headers=headers, timeout=TRIAD_TIMEOUT_S, trust_env=False)
 
@@ -72,6 +73,10 @@ def strand_checkout(triad, *, wait_s, send_traffic):
 
 
 def test_requests_without_access_key_do_not_trigger_handover(triad):
+    """Without the access key, a request that waits at a standby must not depose the master.
+
+    Such a request normally signals that a client cannot reach the master.
+    """
     long_poll = partial(long_poll_standby, triad, headers={}, wait_s=OBSERVATION_S)
     assert long_poll("PUT", f"/v1/checkouts/{new_checkout_id()}", CHECKOUT).status_code == 401
     # Renewals need no key, so this one is held until it times out.
@@ -82,6 +87,7 @@ def test_requests_without_access_key_do_not_trigger_handover(triad):
 def test_checkouts_on_new_connections_prevent_handover(triad):
     """One client is stuck at a standby, but the others prove that the master is reachable."""
     checkout = partial(triad.primary.checkout, new_checkout_id(), headers=AUTHORIZATION)
+    # No handover happens, so the stuck client's request times out with 503.
     assert strand_checkout(triad, wait_s=OBSERVATION_S, send_traffic=checkout) == 503
     assert triad.primary.status()["state"] == "master"
 
@@ -113,7 +119,11 @@ def test_monitoring_and_unauthorized_requests_do_not_prevent_handover(triad):
 
 
 def test_pooled_connection_prevents_neither_handover_nor_failback(triad):
-    """A proxy's old connection does not prove that new clients can reach the master."""
+    """A proxy's old connection does not prove that new clients can reach the master.
+
+    So the primary must hand over when a client is stuck at a standby, despite the proxy's
+    checkouts. It must then become master again, in a later term.
+    """
     with connect(triad.primary, AUTHORIZATION) as proxy:
         checkout = partial(proxy.put, f"/v1/checkouts/{new_checkout_id()}", json=CHECKOUT)
         first_term = checkout().json()["term"]

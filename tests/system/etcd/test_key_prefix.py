@@ -63,7 +63,10 @@ def test_new_server_that_starts_first_adopts_prefix_of_peers(triad):
 
 
 def test_other_vendor_on_same_addresses_forms_separate_cluster(triad, etcd, tmp_path):
-    """The killed servers stay registered in etcd until their leases expire, here after 239 s."""
+    """Another vendor's triad on the same ports and etcd must not inherit the first one's state.
+
+    The long heartbeat keeps the killed servers registered in etcd meanwhile, for 239 s.
+    """
     triad.write_license("HEARTBEAT_INTERVAL=60")
     triad.start()
     cluster = triad.checkout().body["cluster"]
@@ -78,6 +81,7 @@ def test_other_vendor_on_same_addresses_forms_separate_cluster(triad, etcd, tmp_
 
 
 def test_second_triad_cannot_take_over_prefix_while_owner_is_down(triad, etcd, tmp_path):
+    """A triad that is given another triad's etcd prefix must refuse to serve, and name the flag."""
     triad.start()
     grant = triad.checkout(for_s=3600).body
     with PalserverTriad(
@@ -119,6 +123,7 @@ def test_triad_keeps_seat_table_when_all_ports_change(triad):
 
 
 def test_second_triad_on_same_prefix_does_not_serve_during_failover(triad, etcd, tmp_path):
+    """A triad that is given another triad's etcd prefix must not win that triad's election."""
     master = triad.start()
     with PalserverTriad(
         tmp_path / "other", etcd, "--etcd-prefix", f"/palserver/{triad.vendor}"

@@ -75,6 +75,7 @@ def test_shrinking_triad_to_standby_keeps_seats_but_not_history(signed_triad):
         signed_triad.shrink_to(secondary)
         signed_triad.start()
         assert_client_unaffected(signed_triad, client, lease)
+    # The secondary did not start with an empty seat table, but only the primary has the history.
     assert "no seats are checked out" not in secondary.output
     assert reported_checkouts(primary) == 1
     assert reported_checkouts(secondary) == 0
@@ -85,6 +86,7 @@ def run_guide_commands(command, node):
     """Run the guide's block that contains ``command`` on a stopped server's directories."""
     page = blocks(ROOT / "docs/howto/server-maintenance.md")
     (script,) = [block.text for block in page if block.kind == "sh" and command in block.text]
+    # Skip systemctl, and map the guide's paths to this server's directories.
     for old, new in (
         ("systemctl", "true"),
         ("palserver", node.state_dir.name),

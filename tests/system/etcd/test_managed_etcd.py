@@ -37,17 +37,20 @@ def test_etcd_member_is_restarted_after_crash_and_exits_with_server(triad):
     grant = triad.checkout().body
     primary, secondary, tertiary = triad.nodes
 
+    # A server warns about its crashed etcd member, and restarts it.
     os.kill(started_etcd_pids(primary)[-1], signal.SIGKILL)
     wait_until(lambda: f"member on {primary.host} exited" in primary.warnings(), "the warning")
     wait_until(lambda: len(started_etcd_pids(primary)) == 2, "the member is started again")
     wait_until(lambda: "exited" not in primary.warnings(), "the warning clears")
     wait_until_healthy(triad)
 
+    # A member exits when its server is killed.
     assert started_etcd_pids(secondary)[-1] in running_etcd_pids(secondary)
     secondary.kill()
     wait_until(lambda: not running_etcd_pids(secondary), "etcd exits with its server")
     assert triad.renews(grant["id"])
 
+    # It also exits on a graceful stop, and the seat survives a restart of the whole triad.
     for node in primary, tertiary:
         node.stop()
         assert node.process.returncode == 0
@@ -92,6 +95,7 @@ def test_new_server_joins_etcd_after_first_starting_in_isolation(triad):
     primary, secondary, _ = triad.nodes
     for node in triad.nodes:
         node.stop()
+    # While all servers are down, a replacement for the tertiary runs alone.
     triad.nodes[2] = new = triad.new_server(ROLES[2])
     triad.write_license()
     new.restart()
@@ -115,6 +119,7 @@ def test_server_reverted_to_snapshot_rejoins_etcd(triad):
     wait_until_healthy(triad)
     primary, _, tertiary = triad.nodes
     tertiary.stop()
+    # Take a snapshot of the tertiary, grant a seat, and then revert to the snapshot.
     snapshot = shutil.copytree(tertiary.state_dir, tertiary.directory / "snapshot")
     triad.start(tertiary)
     wait_until_healthy(triad)
@@ -174,11 +179,12 @@ def test_service_unit_contains_absolute_path_of_etcd(triad):
 
 
 def test_etcd_that_skips_minor_version_is_not_started(triad, tmp_path):
-    """It would crash the other two members."""
+    """An etcd that is several minor versions ahead would crash the other two members."""
     triad.start()
     tertiary = triad.nodes[2]
     program = tmp_path / "etcd"
     tertiary.stop()
+    # This wrapper runs the real etcd, but reports version 3.99.1.
     program.write_text(f'#!/bin/sh\n[ "$1" = --version ] && exec echo 3.99.1\nexec {ETCD} "$@"\n')
     program.chmod(0o755)
     tertiary.command += ["--etcd-program", program]
@@ -197,9 +203,11 @@ def test_etcd_that_skips_minor_version_is_not_started(triad, tmp_path):
 def test_changed_heartbeat_warns_until_etcd_member_restarts(signed_triad):
     signed_triad.start()
     node = signed_triad.nodes[2]
+    # Add the option to the first SERVER line.
     node.license_file.write_text(
         node.license_file.read_text().replace("KEY=", "HEARTBEAT_INTERVAL=4 KEY=", 1)
     )
     assert "etcd member needs a restart" in node.run_command("reread").stderr
+    # Restarting the server restarts its etcd member.
     signed_triad.start(node)
     assert "etcd member needs a restart" not in node.warnings()

@@ -71,6 +71,7 @@ def test_grants_survive_migration_to_triad_and_back(triad):
     triad.start(migration.node)
     assert triad.pool()["in_use"] == 2
 
+    # Back on a single-server license, the server still knows the borrowed seats.
     triad.close()
     migration.run_standalone()
     assert_grants_preserved(triad, grants[1])
@@ -117,6 +118,7 @@ def test_new_servers_wait_for_lost_state_until_restarted(triad):
     for node in migration.new_nodes:
         node.restart()
         wait_for_logged_warning(node, "triad is waiting for")
+    # The old server loses its state directory, so it too waits for the seats that it had.
     migration.node.stop()
     migration.node.state_dir.rename(migration.node.directory / "forgotten")
     migration.join_triad()
@@ -126,7 +128,10 @@ def test_new_servers_wait_for_lost_state_until_restarted(triad):
 
 
 def test_new_servers_wait_for_old_server_with_wrong_etcd_prefix(triad):
-    """It no longer runs standalone, but the term in its status shows that it has served before."""
+    """The new servers must wait for the old server's seats while a typo keeps it from joining.
+
+    It no longer runs standalone, but the term in its status shows that it has served before.
+    """
     migration = StandaloneToTriadMigration(triad)
     migration.start_with_grants()
     migration.join_triad()

@@ -103,7 +103,7 @@ def test_surviving_servers_change_roles_when_server_lines_move_up(triad, reread_
 
 
 def test_master_steps_down_when_removed_from_license(triad):
-    """Clients that use the new list of servers could not find it."""
+    """A replaced master must stop serving, since clients with the new list could not find it."""
     old_master = triad.start()
     grant = triad.checkout().body
     triad.nodes[0] = triad.new_server("primary")

@@ -28,6 +28,7 @@ def triad(tmp_path):
 
 
 def take_snapshot(node):
+    """Copy a stopped server's state directory, as a disk snapshot would."""
     shutil.copytree(node.state_dir, node.directory / "snapshot")
 
 
@@ -37,6 +38,7 @@ def revert_to_snapshot(node):
 
 
 def checkpoint_files(node):
+    """Return the files that a server uses to detect that its etcd member has diverged."""
     return list(node.state_dir.glob("etcd/*/checkpoints.json"))
 
 

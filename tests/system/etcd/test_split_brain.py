@@ -84,11 +84,15 @@ def wait_until_master(node):
 
 
 def test_standalone_server_refuses_checkouts_while_old_triad_serves(triad):
-    """The primary of a 0.5.0 triad is upgraded and restarted with a single-server license."""
+    """The primary of a 0.5.0 triad is upgraded and restarted with a single-server license.
+
+    Its previous peers still serve the same five seats, so it must not grant any.
+    """
     primary, secondary, tertiary = triad.nodes
     use_version(release_source("4c794396"), *triad.nodes)
     triad.start()
     wait_until_healthy(triad)
+    # One of these seats is checked in while the primary is away, and the other stays held.
     returned = triad.checkout().body
     held = triad.checkout().body
 
@@ -99,6 +103,7 @@ def test_standalone_server_refuses_checkouts_while_old_triad_serves(triad):
     exit_code, stderr = run_check(primary)
     assert exit_code == 2
     assert NOT_ACCEPTING_CHECKOUTS in stderr
+    # A second restart must not lift the refusal.
     for _ in range(2):
         primary.restart()
         wait_until(
@@ -254,6 +259,10 @@ def test_standalone_server_ignores_its_stale_master_key_in_etcd(triad):
 
 
 def test_moved_server_waits_for_old_machine_only_on_first_start(triad):
+    """A standalone server's state is copied to a new machine, so both could grant its seats.
+
+    The new machine must wait until the old one stops, but never again once it has served.
+    """
     old, new, _ = triad.nodes
     for node in old, new:
         make_standalone(triad, node)

@@ -48,6 +48,7 @@ def test_new_server_reports_standby_only_once_its_etcd_member_votes(keyed_triad)
     new.restart()
     result = master.run_command("reread")
     assert result.returncode == 0, result.stderr
+    # Without its member, the new server redirects clients to the master, but is not a standby.
     wait_for_warning(new, "is not voting")
     wait_until(lambda: new.try_status().get("master"), "it follows the master", TRIAD_TIMEOUT_S)
     assert new.try_status()["state"] != "standby"
@@ -55,6 +56,7 @@ def test_new_server_reports_standby_only_once_its_etcd_member_votes(keyed_triad)
         lambda: new.checkout().problem == "not-master", "it names the master", TRIAD_TIMEOUT_S
     )
 
+    # As soon as it reports "standby", the triad must survive stopping the master.
     (new.directory / "go").touch()
     keyed_triad.wait_until_serving().stop()
     assert_grants_preserved(keyed_triad, borrowed)
@@ -73,6 +75,7 @@ def test_sole_survivor_advises_rebuild_after_both_peers_are_replaced(keyed_triad
     assert f"{keyed_triad.etcd_port} and {keyed_triad.etcd_port + 1}" in survivor.warnings()
     assert "delete" not in survivor.warnings()
 
+    # Once the license replaces both peers, the quorum cannot return without a rebuild.
     keyed_triad.nodes[1:] = [keyed_triad.new_server(role) for role in ROLES[1:]]
     keyed_triad.write_license()
     assert "Restore a triad" in survivor.run_command("reread").stderr
@@ -90,7 +93,10 @@ def test_sole_survivor_advises_rebuild_after_both_peers_are_replaced(keyed_triad
 
 @linux_only
 def test_etcd_without_ed25519_support_is_explained_in_status(keyed_triad):
-    """The script exits at startup, like an etcd that was built with Go 1.12."""
+    """If etcd is too old to read the server's Ed25519 certificate, the server must say so.
+
+    The script exits at startup, like an etcd that was built with Go 1.12.
+    """
     node = keyed_triad.primary
     use_etcd_script(node, '[ "$1" = --version ] && exec echo "etcd Version: 3.4.18"; exit 1')
     node.restart()

@@ -83,7 +83,7 @@ class RollingUpgrade:
 
 @pytest.mark.parametrize("commit", SERVER_RELEASES)
 def test_rolling_upgrade_keeps_held_and_borrowed_seats(commit, tmp_path):
-    """The master role moves back and forth between the old and the current version."""
+    """No seat may be lost while the master role alternates between an old release and this one."""
     old_release = release_source(commit)
     with versioned_triad(tmp_path, old_release) as triad:
         triad.write_license(F="permanent 20 BORROW=720")

@@ -54,6 +54,7 @@ def test_first_start_prompts_for_server_and_second_shows_no_dialog(
     dialog.wait_for_text("Enter your license server", "[]")
     assert dialog.snapshot["title"] == "Sketch"
     dialog.save_screenshot("server")
+    # The dialog rejects semicolons, and suggests the list with commas.
     dialog.submit_text("27000@lic1;27000@lic2;27000@lic3")
     dialog.wait_for_text("not semicolons", "[27000@lic1,27000@lic2,27000@lic3]")
     dialog.save_screenshot("semicolons")
@@ -127,6 +128,7 @@ def test_signal_during_timer_callback_aborts_acquire_and_leaves_queue(
     dialog.child.send_line(SLEEP_IN_TIMER_CODE)
     dialog.child.wait_for_line("busy")
     dialog.child.process.send_signal(signum)
+    # sys.exit with a message gives 1. After KeyboardInterrupt, Python exits by SIGINT.
     assert dialog.child.wait_for_exit() in (1, -signal.SIGINT)
     assert expected_error in dialog.child.stderr
     assert server.pool()["queued"] == 0
@@ -231,6 +233,7 @@ def test_expired_trial_accepts_license_file_after_failed_attempts(
 
 
 def test_copied_error_details_are_saved_to_file_that_survives_exit(start_application):
+    # The semicolon makes the server name invalid, which provides an error to copy.
     dialog = start_application(servers="a;b")
     dialog.wait_for_text("Enter your license server")
     dialog.press_button("Help")
@@ -269,6 +272,7 @@ def test_button_that_appears_late_does_not_steal_focus(start_application, local_
 
 
 def test_license_can_be_pasted_from_clipboard(start_application, local_license, toolkit):
+    # Keep only the text of a valid license, so that the application starts without one.
     license_text = local_license.write("F").read_text()
     local_license.path.unlink()
     dialog = start_application(**local_license.arguments)
@@ -291,6 +295,7 @@ def test_license_can_be_pasted_from_clipboard(start_application, local_license, 
 @pytest.mark.parametrize("toolkit", ["Tk"])
 def test_tk_error_text_is_light_red_on_dark_theme(start_application):
     dark_theme_code = "ttk.Style().configure('.', background='#33393b', foreground='white')"
+    # The semicolons make the dialog show an error.
     dialog = start_application(servers="a;b;c", setup=dark_theme_code)
     dialog.wait_for_text("not semicolons")
     dialog.save_screenshot("dark")

@@ -49,7 +49,10 @@ tk.main()
 
 
 def test_tk_example_enables_dpi_awareness_before_creating_window():
-    """In the child, ``SetProcessDpiAwareness`` prints its argument; ``Tk()`` exits."""
+    """On Windows, the example must call ``SetProcessDpiAwareness(1)`` first, as the guide shows.
+
+    The child imitates Windows: that function prints its argument, and ``Tk()`` exits.
+    """
     require_gui("tkinter")
     with PythonProcess(TK_EXAMPLE_ON_WINDOWS_PROGRAM, str(ROOT / "examples")) as child:
         assert child.wait_for_line("1") == "1"

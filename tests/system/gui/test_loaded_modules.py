@@ -61,4 +61,5 @@ def test_successful_acquire_imports_no_dialog_or_other_qt_binding(
         loaded_modules = json.loads(child.wait_for_line("loaded").partition(" ")[2])
     for module in ("controller", "pages", "views.tk.window", "views.qt.window"):
         assert f"palclient.dialog.{module}" not in loaded_modules
+    # Only the application's own Qt binding is loaded, and none with Tk.
     assert {"PySide6", "PyQt6", "PyQt5"}.intersection(loaded_modules) == {toolkit} - {"Tk"}

@@ -63,6 +63,7 @@ def test_ctrl_c_in_idle_tk_application_runs_finally_and_atexit(
     require_gui("tkinter")
     source = PROGRAM.format(setup=setup, loop=loop)
     result = signal_when_idle(source, signal.SIGINT, server, user_environment)
+    # The process exits by SIGINT, after its `finally` block ("saved") and atexit hook have printed.
     assert result == (-signal.SIGINT, ["saved", "atexit"])
 
 
@@ -88,13 +89,18 @@ def test_sigterm_runs_handler_of_idle_tk_application(server, user_environment):
 def test_signal_terminates_idle_qt_application(
     server, user_environment, binding, signum, is_imported_late
 ):
-    """Qt's idle event loop never returns to Python, so no cleanup code prints anything."""
+    """A signal must release the seat and terminate an application that idles in Qt's event loop.
+
+    That loop never returns to Python, so no cleanup code runs. With ``is_imported_late``, Qt is
+    imported only after ``install_signal_handlers()``.
+    """
     require_gui(binding)
     setup = QT.format(binding)
     if is_imported_late:
         source = PROGRAM.format(setup="", loop=f"exec({setup!r}); app.exec()")
     else:
         source = PROGRAM.format(setup=setup, loop="sys.exit(app.exec())")
+    # The exit code shows termination by the signal, and nothing was printed after it.
     assert signal_when_idle(source, signum, server, user_environment) == (-signum, [])
 
 
@@ -122,11 +128,16 @@ statement = "attach {0!r} as locked"
 def test_ctrl_c_during_slow_qt_query_runs_finally_and_atexit(
     server, user_environment, tmp_path, binding, loop
 ):
-    """``QSqlQuery.exec`` must not be mistaken for the event loop's ``exec``."""
+    """Ctrl-C during a blocked query must raise KeyboardInterrupt, so that cleanup code runs.
+
+    ``QSqlQuery.exec`` must not be mistaken for the event loop's ``exec``, in which Ctrl-C
+    terminates the process immediately.
+    """
     require_gui(binding)
     setup = (QT + SQL).format(binding) + LOCKED_DATABASE.format(str(tmp_path / "locked.db"))
     source = PROGRAM.format(setup=setup, loop=f"print('idle'); {loop}")
     result = signal_when_idle(source, signal.SIGINT, server, user_environment)
+    # The process exits by SIGINT, after its `finally` block ("saved") and atexit hook have printed.
     assert result == (-signal.SIGINT, ["saved", "atexit"])
 
 
@@ -135,4 +146,5 @@ def test_ctrl_c_terminates_idle_qt_application_that_uses_qtsql(server, user_envi
     """The event loop's ``exec`` must still be recognized, although queries have an ``exec`` too."""
     require_gui("PyQt6")
     source = PROGRAM.format(setup=(QT + SQL).format("PyQt6"), loop=loop)
+    # The exit code shows termination by the signal, and no cleanup code printed anything.
     assert signal_when_idle(source, signal.SIGINT, server, user_environment) == (-signal.SIGINT, [])

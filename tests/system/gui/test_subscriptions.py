@@ -122,7 +122,11 @@ def assert_clean_exit(dialog):
 def test_renewal_reminder_does_not_steal_keyboard_focus(
     start_subscriber, user_environment, is_due_at_startup
 ):
-    """On day 27 of a 30-day subscription, the renewal is declined while the user is typing."""
+    """On day 27 of a 30-day subscription, the renewal is declined while the user is typing.
+
+    The clock reaches that day before startup (``is_due_at_startup``), or while the editor is open.
+    The stub shop responds only once ``shop_ready`` is set.
+    """
     dialog = start_subscriber(
         f"{ACTIVATE_KEY_CODE}shop_response = card_declined; shop_ready.clear(); "
         f"move_clock(days={27 * is_due_at_startup})"

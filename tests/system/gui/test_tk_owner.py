@@ -25,6 +25,7 @@ acquire(root, "F")
 
 
 def test_dialog_belongs_to_parent_that_is_not_mapped_yet(user_environment):
+    """The dialog must be a transient of its parent, even if Tk has not yet shown that window."""
     require_gui("tkinter")
     with PythonProcess(PRINT_DIALOG_OWNER_PROGRAM, environment=user_environment) as child:
         # "." is Tk's name for the root window.

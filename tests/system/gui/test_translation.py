@@ -56,6 +56,7 @@ def test_every_dialog_text_is_translated(start_application, server, locale_dir, 
     server.start()
     dialog = start_application("OLD", prelude=prelude)
 
+    # Visit three pages: the server prompt, a syntax error, and the expired feature OLD.
     for expected_text, next_input in (
         ("Enter your", "a;b;c"),
         ("commas,", server.servername),

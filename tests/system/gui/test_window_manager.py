@@ -104,6 +104,7 @@ def test_splash_screen_on_macos_is_moved_off_screen_during_dialog(start_applicat
         setup=on_macos + QT_SPLASH.format(flag="SplashScreen") + PRINT_SPLASH_STATE_CODE
     )
     dialog.wait_for_text("Enter your license server")
+    # The splash screen is now far to the left of the screen.
     dialog.wait_for_value("splash_x()", "-20000")
     wait_until_dialog_visible(screen)
     dialog.child.send_line("last_snapshot = None")  # requests a new snapshot
@@ -118,6 +119,7 @@ def test_typed_text_survives_ini_file_change(start_application, server, tmp_path
     (ini := tmp_path / "client.ini").write_text("[License]\nSERVERNAME=a;b;c\n")
     dialog = start_application(ini=ini, timeout=0)
     dialog.wait_for_text("not semicolons")
+    # Ctrl+A selects all text, so that "li" replaces it.
     dialog.press_keys("x", "y", "ctrl+a", "l", "i")
     dialog.wait_for_text("[li]")
     ini.write_text(f"[License]\nSERVERNAME={server.servername}\n")
@@ -134,6 +136,7 @@ def test_typed_text_survives_ini_file_change(start_application, server, tmp_path
     dialog.press_keys("z")
     dialog.wait_for_text("[z]")
     ini.write_text("[License]\nSERVERNAME=1@127.0.0.1\n")
+    # Wait until the dialog has loaded the new server. Typing must then continue the text.
     page = "sys.modules['palclient.dialog.loop']._open_dialogs[0]._current_page"
     dialog.wait_for_value(f"{page}.server", "1@127.0.0.1")
     dialog.press_keys("z")
@@ -208,6 +211,7 @@ def test_repeated_show_license_restores_open_window_and_blocks(
 def test_repeated_show_license_does_not_block_open_file_chooser(
     start_application, local_license, tmp_path
 ):
+    """A ``show_license`` call while the file chooser is open must not disable the chooser."""
     license_file = local_license.write("F").rename(tmp_path / "bought.lic")
     local_license.write_trial("F")
     dialog = start_application(**local_license.arguments, setup=SHOW_LICENSE_CODE)

@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.real]
 
 
 def test_failover_works_without_name_resolution(tmp_path: Path) -> None:
-    """The DNS server may have been running on the failed master's machine."""
+    """Standbys must elect a master without DNS, which may have run on the failed machine."""
     if reason := namespace_skip_reason():
         pytest.skip(reason)
     with (
@@ -21,6 +21,7 @@ def test_failover_works_without_name_resolution(tmp_path: Path) -> None:
         MultiHostFakeTriad(virtual_network, {"F": 1}, heartbeat_s=0.2, directory=tmp_path) as triad,
     ):
         master = triad.wait_until_serving(START_TIMEOUT_S)
+        # Empty the hosts files, so that no name resolves.
         for machine in virtual_network.machines.values():
             machine.write_hosts([])
         master.kill()

@@ -21,6 +21,7 @@ def report(kind, at, detail=""):
 
 
 def run_new_application(servers):
+    """Check out a seat with a new client, and report the granting master or the error."""
     try:
         with Client(servers) as client, client.checkout("SPARE") as lease:
             report("granted", time.monotonic(), (lease.master.host, lease.term))

@@ -39,6 +39,7 @@ def _repeat(triad, action, pause_s):
 
 
 def _start_as_etcd_leader(triad, server):
+    """Restart a server, and make its etcd member the leader, which is the worst case."""
     server.restart()
     wait_for(server.status, "the server listens")
     triad.move_etcd_leader(server)
@@ -71,6 +72,7 @@ def both_directions(rule):
 
 
 def reinstall_with_closed_port(triad, server):
+    """Restart the server with no state, behind a firewall that drops its license port."""
     server.stop()
     shutil.rmtree(server.state_dir)
     server.filter_packets(f"{TO_LICENSE_PORT} drop")
@@ -103,6 +105,8 @@ def cut_from_tertiary(triad, server):
 
 
 def flap_link(triad, server):
+    """Take the server's link down and up every four seconds, until the test ends."""
+
     def flap():
         server.machine.set_link("down")
         time.sleep(4)
@@ -141,6 +145,7 @@ def install_older_license(triad, server):
 
 
 def use_access_keys(triad, _server):
+    """Configure the same access key on all servers and clients, before they start."""
     key = "site-0123456789abcdef"
     triad.client_settings["PALCLIENT_ACCESS_KEY"] = key
     for server in triad.servers:
@@ -149,6 +154,7 @@ def use_access_keys(triad, _server):
 
 
 def install_other_access_keys(triad, server):
+    """Restart the server with an access key that its peers and the clients do not have."""
     server.stop()
     (server.directory / "keys").write_text("other-0123456789abcdef")
     _start_as_etcd_leader(triad, server)
@@ -158,6 +164,7 @@ def install_other_access_keys(triad, server):
 
 
 def exhaust_file_descriptors(_triad, server):
+    """Lower the running server's limit to three descriptors, so that it can open no more."""
     _run("prlimit", f"--pid={server.pid}", "--nofile=3:")
 
 
@@ -221,6 +228,7 @@ def make_disk_read_only(_triad, server):
 
 
 def hang_disk(triad, server):
+    """Freeze the server's file system, so that writes block until the test ends."""
     # The shell thaws the volume when its input closes, even if the test is killed.
     script = 'fsfreeze --freeze "$0" && echo frozen && read _; fsfreeze --unfreeze "$0"'
     shell = subprocess.Popen(

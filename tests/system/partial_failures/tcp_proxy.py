@@ -6,6 +6,7 @@ from contextlib import closing, suppress
 
 
 async def copy(reader, writer):
+    """Copy one direction of a connection until EOF or an error, then close the writer."""
     with closing(writer), suppress(OSError):
         while data := await reader.read(65536):
             writer.write(data)

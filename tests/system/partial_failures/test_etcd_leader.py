@@ -22,6 +22,10 @@ def wait_for_quorum_loss(server):
 
 @pytest.mark.parametrize("verdict", ["drop", REJECT], ids=["dropped", "rejected"])
 def test_leader_with_blocked_etcd_ports_transfers_leadership_each_time(triad, watch, verdict):
+    """An etcd leader that accepts no connections stalls its peers, so it must step down.
+
+    The primary is made the leader twice. Each time, one transfer must keep checkouts working.
+    """
     triad.primary.filter_packets(f"{TO_ETCD_PORTS} {verdict}")
     triad.start()
     workload = Workload(triad)
@@ -33,6 +37,10 @@ def test_leader_with_blocked_etcd_ports_transfers_leadership_each_time(triad, wa
 
 
 def test_triad_forms_although_blocked_member_leads(triad):
+    """The triad must start even if etcd's leader is a member that accepts no connections.
+
+    That member's server has to transfer the leadership first.
+    """
     triad.secondary.filter_packets(f"{TO_ETCD_PORTS} drop")
     triad.secondary.restart()
     triad.tertiary.restart()
@@ -43,7 +51,10 @@ def test_triad_forms_although_blocked_member_leads(triad):
 
 
 def test_no_transfer_while_triad_has_quorum(triad, watch):
-    """With only the peer port blocked, servers renew their leases at the leader's client port."""
+    """A partly blocked etcd leader must keep its role as long as the triad still serves.
+
+    With only the peer port blocked, servers renew their leases at the leader's client port.
+    """
     triad.tertiary.filter_packets(f"tcp dport {ETCD_PORT + 1} drop")
     triad.start()
     transfers = triad.count_leader_transfers()

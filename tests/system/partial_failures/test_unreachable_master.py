@@ -101,6 +101,10 @@ def test_primary_fails_back_once_with_port_closed_between_servers(triad, watch):
 
 
 def start_proxy(triad, server):
+    """Put a TCP proxy in front of a server that is not yet started, and return its process.
+
+    The proxy takes the machine's address, and the server listens only on loopback.
+    """
     script = Path(__file__).with_name("tcp_proxy.py")
     command = server.machine.command(sys.executable, script, server.machine.address, LICENSE_PORT)
     proxy = RestartableProcess(command, server.directory / "proxy")
@@ -111,6 +115,7 @@ def start_proxy(triad, server):
 
 
 def test_master_behind_tcp_proxy_stays_until_its_proxy_fails(triad, watch):
+    """A working proxy must cause no handover, but a dead one must, as clients are locked out."""
     triad.enable_tls()
     proxies = [start_proxy(triad, server) for server in triad.servers]
     triad.start()
@@ -144,6 +149,7 @@ def test_master_does_not_hand_over_to_older_secondary(triad):
 
 
 def test_one_blocked_client_does_not_move_master(triad, watch):
+    """pc2 cannot reach the master, which must keep its role because it still serves pc1."""
     block_license_port(triad.primary, triad.clients[1])
     triad.start()
     workload = Workload(triad)

@@ -87,6 +87,7 @@ def test_commands_use_ini_proxy_without_leaking_its_password(triad, tmp_path):
             f"[License]\nSERVERNAME={old_servername}\nPROXY={proxy_url(port)}\n{cafile_line}"
         )
         environment = {"PALCLIENT_LOG": "debug", "PALCLIENT_CAFILE": str(triad.ca_file or "")}
+        # Each row is a command, followed by whether it should send requests through the proxy.
         for *command, sends_requests in (
             ("redirect", "--to", triad.servername, "--verify", "--dry-run", True),
             ("status", "--usage", "--timeout=30", "--ini", True),
@@ -101,6 +102,7 @@ def test_commands_use_ini_proxy_without_leaking_its_password(triad, tmp_path):
                 assert process.wait_for_exit() == 0, (process.stdout_lines, process.stderr)
             assert (count_proxied_requests(log) > requests_before) is sends_requests
             all_output += f"{process.stdout_lines}{process.stderr}"
+        # The Python API uses the INI file's proxy too.
         palclient.checkout("X", ini=ini).checkin()
         assert count_proxied_requests(log) > requests_before
 
@@ -112,7 +114,10 @@ def test_commands_use_ini_proxy_without_leaking_its_password(triad, tmp_path):
 
 
 def test_missing_or_wrong_proxy_password_is_reported(triad, caplog):
-    """Some versions of tinyproxy respond to a wrong password with 401 instead of 407."""
+    """The error must point to the proxy password, without revealing it in messages or logs.
+
+    Some versions of tinyproxy respond to a wrong password with 401 instead of 407.
+    """
     with tinyproxy() as (port, _), caplog.at_level(logging.DEBUG):
         for proxy in (f"http://127.0.0.1:{port}", proxy_url(port, "mistyped")):
             with (

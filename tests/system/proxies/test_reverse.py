@@ -68,7 +68,10 @@ def doctor_verdicts(servers):
 
 @pytest.mark.parametrize("status", [407, 429, 502, 503, 504])
 def test_gateway_error_page_is_reported_as_gateway_error(status):
-    """There is no retry, because Retry-After exceeds the checkout's timeout."""
+    """Both the checkout and ``doctor`` must attribute nginx's error page to a gateway.
+
+    There is no retry, because Retry-After exceeds the checkout's timeout.
+    """
     with nginx(f"add_header Retry-After 3600 always; return {status};") as (port, _):
         with (
             Client(f"{port}@127.0.0.1") as client,
@@ -83,6 +86,7 @@ def test_gateway_error_page_is_reported_as_gateway_error(status):
 def test_round_robin_balancer_allows_checkout_but_doctor_warns(mode, triad):
     """haproxy picks a node for each request in HTTP mode, and for each connection in TCP mode."""
     with haproxy([node.port for node in triad.nodes], mode) as (port, _):
+        # The warning must not depend on which of the three nodes is next in turn.
         for _ in range(3):
             assert doctor_verdicts(f"{port}@127.0.0.1") == {"one-address": Verdict.WARNING}
         with (

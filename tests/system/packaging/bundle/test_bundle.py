@@ -60,7 +60,9 @@ def test_bundle_contains_licenses_of_bundled_libraries(bundle):
         assert f"\n{name} " in f"\n{index}"
         assert any(file.stat().st_size > 500 for file in (bundle / "licenses" / name).iterdir())
     assert "ssl" in index
+    # uvloop contains libuv, so the index lists both or neither.
     assert ("\nlibuv " in index) == ("\nuvloop " in index)
+    # readline is under the GPL, and must not be bundled.
     assert "readline" not in index
 
 

@@ -34,9 +34,13 @@ def test_zip_makes_owner_only_files_readable_by_all_users(tmp_path):
 @needs_linux("glibc")
 @pytest.mark.skipif(not shutil.which("objdump"), reason="needs objdump, of binutils")
 def test_check_glibc_rejects_binary_that_needs_newer_version(tmp_path, capsys):
-    """Versions compare numerically: any current ``ls`` needs a glibc between 2.9 and 2.999."""
+    """The build must fail, and name the file, if a binary needs a newer glibc than allowed.
+
+    Versions compare numerically: any current ``ls`` needs a glibc between 2.9 and 2.999.
+    """
     (tmp_path / "deep").mkdir()
     shutil.copy(shutil.which("ls"), tmp_path / "deep" / "library")
+    # A file that is not a binary must be ignored.
     (tmp_path / "text").write_text("GLIBC_9.99")
     check_glibc(tmp_path, "2.999")
     assert capsys.readouterr().err == ""
@@ -88,6 +92,7 @@ def test_frozen_server_trusts_system_cas_or_ssl_cert_file_for_etcd(tmp_path, mon
     monkeypatch.setattr(tls, "SYSTEM_CA_BUNDLES", [tmp_path / "absent", tmp_path / "system"])
     monkeypatch.setattr(ssl.SSLContext, "load_default_certs", lambda *_: pytest.fail("builder's"))
     monkeypatch.delenv("SSL_CERT_FILE", raising=False)
+    # Exactly one CA is trusted: the system's, unless SSL_CERT_FILE names another.
     assert ["'system'" in subject for subject in trusted_subjects()] == [True]
 
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "named"))

@@ -114,7 +114,10 @@ def triad() -> Iterator[FakeTriad]:
 def test_frozen_application_survives_failover_and_releases_seat_on_exit(
     build_name: str, triad: FakeTriad, tmp_path: Path
 ) -> None:
-    """Covers both a normal exit ("end") and SIGTERM."""
+    """A packaged application must keep its seat through a failover, and check it in on exit.
+
+    It runs twice, exiting normally ("end") and on SIGTERM. It responds to each line of input.
+    """
     package, build = BUILDS[build_name]
     if importlib.util.find_spec(package) is None:
         pytest.skip(f"{package} is not installed")
@@ -154,4 +157,5 @@ def test_frozen_application_survives_failover_and_releases_seat_on_exit(
             child.wait(20)
             assert child.stderr.read() == ""
         assert triad.usage()["features"][0]["in_use"] == 0
+        # The seat was checked in, not left to expire.
         assert not triad.journal.named("expired")
