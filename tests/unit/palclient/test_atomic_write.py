@@ -424,6 +424,7 @@ def test_create_file_retries_rename_blocked_by_virus_scanner(tmp_path, blocked_r
 
 
 def test_backup_restore_retries_rename_blocked_by_virus_scanner(tmp_path, blocked_renames):
+    # An interrupted replace has left only the backup, which the cleanup renames to x.ini.
     write_old_file(tmp_path, "scratch.old")
     atomic_write.clean_up_scratch(str(tmp_path / "scratch"), str(tmp_path / "x.ini"))
     assert list_file_names(tmp_path) == ["x.ini"]

@@ -100,7 +100,7 @@ def test_powershell_completes_commands_and_options(
 @pytest.mark.skipif(shutil.which("zsh") is None, reason="zsh is not installed")
 @needs_posix("the shell zsh")
 def test_zsh_script_has_valid_syntax(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
-    """Testing the completions themselves would need a terminal."""
+    """``zsh -n`` must find no syntax errors. Running the completions would need a terminal."""
     assert command_output("zsh", "-n", write_completion_script("zsh", capsys, tmp_path)) == []
 
 
@@ -108,7 +108,7 @@ def test_zsh_script_has_valid_syntax(capsys: pytest.CaptureFixture[str], tmp_pat
 def test_completion_script_contains_commands_and_options(
     shell: str, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
-    """This also covers shells that are not installed."""
+    """Check each shell's script as text, which works even if that shell is not installed."""
     text = Path(write_completion_script(shell, capsys, tmp_path)).read_text("utf-8")
     for word in ("doctor", "keygen", "only-failed", "print-completion", "powershell"):
         assert word in text

@@ -9,6 +9,7 @@ pytestmark = pytest.mark.usefixtures("isolated_default_clients")
 
 
 def test_second_use_restarts_linger_period(scenario):
+    """``palclient.seat`` keeps an unused seat for ``LINGER_S``, counted from its latest use."""
     for _ in range(2):
         with palclient.seat("F", **scenario.admin.client_options):
             scenario.simulation.advance(LINGER_S)

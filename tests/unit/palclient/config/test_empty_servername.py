@@ -103,9 +103,11 @@ def test_empty_servername_in_explicit_ini_does_not_fall_back(
     [("TLS=yes", ""), ("TLS=yes", "TLS=no"), ("CAFILE=ca.pem", "TLS=no"), ("TLS=no", "TLS=yes")],
 )
 def test_tls_stays_on_if_either_file_requires_it(write_ini, location, empty_file_tls, site_tls):
+    """TLS applies if either the file with an empty SERVERNAME or the site file enables it."""
     write_ini(location, servername="", settings=empty_file_tls)
     write_ini("site", "1@site", site_tls)
     assert find_servername().tls.wanted
+    # It also applies to a server that the user enters, or saves.
     assert find_servername(servers=USER_OVERRIDE).tls.wanted
     save_servername("1@entered")
     assert find_servername().tls.wanted
@@ -169,6 +171,10 @@ def test_installer_access_key_is_not_used_for_site_server(write_ini, location):
 
 
 def test_emptied_user_file_still_inherits_site_settings(write_ini):
+    """The user's file has an empty SERVERNAME, LICENSE_SITE_SETTINGS=yes and its own settings.
+
+    A server that the user then enters or saves must use the site's CA file, proxy and access key.
+    """
     write_ini("user", servername="", settings=f"LICENSE_SITE_SETTINGS=yes\n{make_settings('user')}")
     write_ini("site", "1@site", make_settings("site"))
     assert_settings_from(find_servername(servers=USER_OVERRIDE), "site")

@@ -324,7 +324,7 @@ def test_ini_next_to_application_is_found_without_lazy_imports(tmp_path: Path) -
     ]
 
 
-def test_frozen_application_directory_is_that_of_executable(
+def test_frozen_application_uses_directory_of_its_executable(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     environment = get_environment()

@@ -79,6 +79,7 @@ def test_zero_filled_application_file_is_not_skipped(tmp_path, site_ini):
 
 
 def test_repeated_corruption_gets_one_warning_and_backup_each_time(tmp_path, site_ini, caplog):
+    """The user's INI file is zero-filled twice, with 1 and 2 bytes, and saved again each time."""
     site_ini.write_bytes(SITE_CONTENT + b"TLS=yes\n")
     for size in (1, 2):
         user_ini = write_ini_file(tmp_path / "user", bytes(size))
@@ -87,6 +88,7 @@ def test_repeated_corruption_gets_one_warning_and_backup_each_time(tmp_path, sit
         save_servername("27000@new")
         assert find_servername().tls.wanted
 
+    # There are two warnings. Neither says that TLS is off, because the site's file enables it.
     assert ["TLS is off" in message for message in caplog.messages] == [False, False]
     assert sorted(backup.stat().st_size for backup in user_ini.parent.glob("*.damaged*")) == [1, 2]
 

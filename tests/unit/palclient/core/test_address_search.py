@@ -100,7 +100,11 @@ def test_broken_connection_extends_search_within_address_family(kind, addresses,
     ],
 )
 def test_grant_caches_addresses_in_family_of_master(addresses, expected):
-    """Nothing is cached for a single address, or for IPv6 if the name also has IPv4 addresses."""
+    """After a grant, the client caches the host name's addresses of the master's IP version.
+
+    The first of ``addresses`` is the one that responded. Nothing is cached for a single address, or
+    for IPv6 if the name also has IPv4 addresses.
+    """
     search = start_search(cached_addresses=IPV4)
     search.fail(PRIMARY)
     search.respond(SECONDARY, GRANT, ip_addresses=addresses)
@@ -151,9 +155,10 @@ def test_failed_retry_of_overloaded_master_clears_known_master(cached_addresses)
 
 
 def test_redirect_is_followed_to_address_that_reported_named_role():
+    """A redirect names a role, so the client must remember which IP address reported that role."""
     search = start_search(cached_addresses=IPV4)
     search.advance_to(0.2)
-    # An internal error reveals the role. After two, the node is not due for another 0.5 s.
+    # Two errors reveal the role, and would normally delay the next request by 0.5 s.
     for _ in range(2):
         search.respond(SECONDARY, problem_body("internal"))
     search.advance_to(0.3)
@@ -175,7 +180,11 @@ def test_redirect_is_followed_to_address_that_reported_named_role():
 def test_named_master_counts_as_failed_if_no_other_address_responds(
     addresses, named_role, expected_terms, is_refused
 ):
-    """Only then does the standby get a long poll for a master after the current term, 7."""
+    """A standby redirects to a master that no other IP address of the host name can reach.
+
+    The client must then treat that master as failed, and send the standby a long poll for a term
+    after "7". In ``expected_terms``, None is an ordinary request and "0" a long poll for any term.
+    """
     search = start_search(cached_addresses=addresses)
     if is_refused:
         search.fail(PRIMARY)
@@ -208,8 +217,10 @@ def test_ipv6_address_is_dropped_if_same_server_responds_over_ipv4(
 
 
 def test_earlier_of_two_ipv6_addresses_of_same_server_is_kept():
+    """Of two IPv6 addresses that lead to the same server, the one listed first stays in use."""
     search = start_search(cached_addresses=(IPV4[0], *IPV6[:2]))
     search.advance_to(0.2)
+    # Nodes 1 and 2 are the IPv6 addresses. Both report the same role, node 2 first.
     for node in (2, 1, 1):
         search.respond(node, ELECTING, role="secondary")
     assert search.discarded_connections == []
@@ -228,7 +239,10 @@ def test_earlier_of_two_ipv6_addresses_of_same_server_is_kept():
 def test_other_cluster_is_adopted_only_if_known_cluster_is_gone(
     known_term, reported_term, failed_nodes, expected_cluster
 ):
-    """A cluster ID in term 0 is provisional: it replaces no other, and is replaced immediately."""
+    """A grant from another cluster ID is accepted only once the other two addresses have failed.
+
+    An ID in term 0 is provisional: it replaces no other, and is itself replaced immediately.
+    """
     search = start_search(cached_addresses=IPV4, term=known_term)
     search.advance_to(0.2)
     for node in failed_nodes:
@@ -251,6 +265,7 @@ def test_other_cluster_is_adopted_from_address_that_failed_earlier():
 @pytest.mark.parametrize("cluster", [CLUSTER_ID, "other"])
 @pytest.mark.parametrize("response_count, expected_count", [(0, 0), (1, 1), (2, 1)])
 def test_failure_counts_all_addresses_as_one_server(cluster, response_count, expected_count):
+    """A failed search reports one server for one host name, however many addresses responded."""
     search = start_search(cached_addresses=IPV4)
     for node in range(response_count):
         search.respond(node, ELECTING, cluster=cluster)

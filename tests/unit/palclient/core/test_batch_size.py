@@ -85,11 +85,16 @@ def test_reduced_limit_truncates_renewal_and_fits_checkin_in_one_packet(
 def test_timeout_restores_smaller_working_limit_or_halves_size(
     limit, last_good_limit, size, expected
 ):
+    """After a timeout of a batch, use the last good limit if smaller, or else half its size.
+
+    A ``last_good_limit`` of 0 means that there is none.
+    """
     batch = AdaptiveBatchSize(limit=limit, last_good_limit=last_good_limit)
     assert batch.after_timeout(size).limit == expected
 
 
-def test_single_packet_limit_lasts_until_full_request_has_been_sent():
+def test_single_packet_limit_doubles_only_after_max_ids_have_been_sent():
+    # Two timeouts reduce the limit to a batch that fits in one packet.
     batch = UNLIMITED.after_timeout(40).after_timeout(20)
     batch_count = MAX_IDS // SINGLE_PACKET_BATCH_SIZE
     assert after_successes(batch, batch_count - 1).limit == SINGLE_PACKET_BATCH_SIZE

@@ -34,10 +34,11 @@ def test_round_trip_extends_timeouts_and_delays_second_node(master):
 
 
 @pytest.mark.parametrize("master", [PRIMARY, None])
-def test_prompt_grant_updates_round_trip_and_leaves_no_duplicate(master):
+def test_immediate_grant_records_round_trip_and_leaves_no_other_request(master):
     search = ManualSearch(make_tracker(master=master))
     search.respond(PRIMARY, GRANT, took_s=0.25)
     assert search.tracker.topology.round_trip_s == 0.25
+    # ``may_have_acted`` would mean that another request may also have taken a seat.
     assert not search.result.may_have_acted
 
 
@@ -87,6 +88,7 @@ def test_request_is_resent_over_new_route_after_settings_change(was_sent):
 
 @pytest.mark.parametrize("failed_at_s", [10, 10.01])
 def test_route_change_at_deadline_keeps_original_failure(failed_at_s):
+    """If the configured server changes when no time is left, the old failure is reported."""
     get_route = Mock(return_value=SimpleNamespace(tracker=make_tracker("27000@old")))
     search = ManualSearch(get_route=get_route, timeout_s=10)
     search.advance_to(failed_at_s)
@@ -99,4 +101,5 @@ def test_route_change_at_deadline_keeps_original_failure(failed_at_s):
 def test_known_master_request_sets_timer_for_trying_second_node():
     tracker = make_tracker(master=PRIMARY, round_trip_s=0.25)
     search = ManualSearch(tracker, policy=RetryPolicy(stagger_s=0.5))
+    # The 0.5 s stagger, plus the round trip.
     assert search.step.wake_at == STARTED_AT + 0.75

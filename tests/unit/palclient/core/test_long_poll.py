@@ -30,6 +30,11 @@ from tests.support.simulated.scripted_triad import (
 def test_long_poll_ends_before_deadline_unless_node_has_responded(
     remaining_s, has_responded, wait_s
 ):
+    """A node that has not responded yet must do so before the deadline, to show that it is up.
+
+    Its wait is therefore rounded down to whole seconds, not up. A ``wait_s`` of None means no long
+    poll.
+    """
     expected = None if wait_s is None else LongPoll(wait_s=wait_s, after_term=7)
     assert choose_long_poll(remaining_s, after_term=7, has_responded=has_responded) == expected
 
@@ -47,6 +52,7 @@ def test_long_poll_ends_before_deadline_unless_node_has_responded(
 def test_long_poll_is_repeated_if_node_waited_at_least_half_its_time(
     name, master, waited_s, expected
 ):
+    """A node that rejects a long poll much too early must not get another one immediately."""
     attempt = SimpleNamespace(started_at=2, long_poll=LongPoll(wait_s=9, after_term=7))
     rejection = ErrorReply(sender=make_node_info(), name=name, status=503, master=master)
     now = attempt.started_at + waited_s
@@ -65,7 +71,11 @@ def test_long_poll_is_repeated_if_node_waited_at_least_half_its_time(
     ],
 )
 def test_redirect_to_failed_master_triggers_one_long_poll(master_term, after_term, expected):
-    """Another is useless if the request already waited for a term after the failed one."""
+    """A standby that still names the failed master (term 7) is asked to wait for a newer one.
+
+    ``after_term`` is the term that the rejected request already waited past, if any. If that is 7
+    or more, another long poll is useless.
+    """
     long_poll = None if after_term is None else LongPoll(wait_s=9, after_term=after_term)
     attempt = SimpleNamespace(started_at=0, long_poll=long_poll)
     redirect = ErrorReply(

@@ -198,6 +198,7 @@ def start_status_poll(tracker, *, now, majority_seen_at=inf):
 
 
 def test_status_poll_has_consecutive_request_ids_and_bounded_timeout():
+    """The status requests that check for a restore from backup must end even without a deadline."""
     poll = start_status_poll(make_tracker(), now=100)
     deadlines = {request.response_deadline for request in poll.in_flight.values()}
     assert list(poll.in_flight) == [5, 6, 7]  # The helper's first ID is 5.
@@ -206,6 +207,7 @@ def test_status_poll_has_consecutive_request_ids_and_bounded_timeout():
 
 @pytest.mark.parametrize("intervals, expected", [(0.9, False), (1, True), (2, True)])
 def test_poll_with_invalid_responses_may_repeat_after_interval(intervals, expected):
+    """Invalid responses complete a status poll, so the next may start after the usual interval."""
     poll = start_status_poll(make_tracker(), now=100)
     for request_id in list(poll.in_flight):
         poll.handle_event(replace(make_http_response(b"not JSON"), request_id=request_id))
@@ -216,6 +218,11 @@ def test_poll_with_invalid_responses_may_repeat_after_interval(intervals, expect
     "confirm_at, expected", [(99, False), (100, False), (101, True), (103, True), (104, False)]
 )
 def test_pending_poll_may_repeat_if_confirmation_became_due_meanwhile(confirm_at, expected):
+    """An unresponsive node must not delay the status poll that could confirm a rollback.
+
+    The poll started at 100 and is still pending at 103. It may be replaced only if the confirmation
+    period ended in between.
+    """
     majority_seen_at = confirm_at - CONFIRMATION_PERIOD_S
     poll = start_status_poll(make_tracker(), now=100, majority_seen_at=majority_seen_at)
     assert poll.may_repeat(now=103) is expected
@@ -245,8 +252,10 @@ def test_rollback_needs_majority_that_includes_master(states, cluster_size, expe
 
 
 def test_failure_during_confirmation_period_reports_pending_rollback():
+    """The client knows term 7, and times out before it can confirm a restored master of term 3."""
     search = ManualSearch(make_tracker("27000@lic1", term=7), timeout_s=1)
     status = {"state": "master", "quorum": True, "master": "primary", "triad": ["27000@lic1"]}
+    # The outdated grant is rejected, and triggers the status request that follows.
     search.respond(PRIMARY, GRANT, term=3)
     search.respond(PRIMARY, status, term=3)
     assert search.run_to_deadline().is_rollback_pending

@@ -86,7 +86,7 @@ def long_poll_terms(triad: ScriptedTriad, role: str) -> list[str | None]:
 # --- The common case ---
 
 
-def test_known_master_gets_only_request() -> None:
+def test_checkout_sends_single_request_to_known_master() -> None:
     triad = make_triad(standby("secondary", term=8), master(term=8), standby("secondary", term=8))
     triad.set_known_master("secondary", term=8)
     assert triad.checkout().grant.term == 8
@@ -387,6 +387,7 @@ def test_circular_redirects_cause_no_request_storm() -> None:
 
 
 def test_redirect_to_node_with_pending_long_poll_sends_no_request() -> None:
+    """The tertiary redirects to the secondary, whose long poll from time 0 is still pending."""
     triad = make_triad(down(), electing(term=7), electing(term=7))
     triad.set_known_master()
     triad.set_behavior_at(0.4, "tertiary", standby("secondary", term=8))

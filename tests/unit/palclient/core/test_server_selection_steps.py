@@ -76,6 +76,7 @@ def test_wait_strategy_receives_time_since_search_started():
     search.advance_to(200)
     search.fail(PRIMARY)
     search.run_to_deadline()
+    # The strategy returns the elapsed time, so the failure at 200 s is retried 200 s later.
     assert search.request_times(PRIMARY) == [0, 400]
 
 
@@ -88,6 +89,7 @@ def test_wait_strategy_receives_time_since_search_started():
     ],
 )
 def test_batch_limit_shrinks_only_if_sent_request_times_out(kind, sent, expected_limit):
+    # A timeout halves this batch of four IDs.
     search = ManualSearch(request=RenewRequest(ids=("a", "b", "c", "d")))
     search.fail(PRIMARY, kind, sent=sent)
     assert search.tracker.topology.batch.limit == expected_limit
@@ -97,6 +99,7 @@ def test_long_poll_leaves_time_for_round_trip_before_deadline():
     search = ManualSearch(make_tracker(round_trip_s=0.9), timeout_s=10)
     search.fail(PRIMARY)
     long_poll = search.requests[-1]
+    # 10 s minus the round trip and a 0.25 s margin, rounded down to whole seconds.
     assert get_header(long_poll, "Prefer") == "wait=8"
     assert 8 < long_poll.response_deadline - STARTED_AT <= 10
 
@@ -133,6 +136,7 @@ def test_search_without_deadline_sets_no_timer_while_all_nodes_are_busy():
 
 @pytest.mark.parametrize("timeout_s", [0, 10])
 def test_named_master_gets_head_start_over_remaining_node(timeout_s):
+    """After a redirect, the named master is tried immediately, and the other node 50 ms later."""
     search = ManualSearch(timeout_s=timeout_s)
     search.respond(PRIMARY, redirect_to("tertiary"))
     search.advance_to(0.2)
@@ -156,7 +160,10 @@ def test_failure_of_named_master_marks_its_term_as_failed():
 
 @pytest.mark.parametrize("timeout_s, expected_s", [(10, 2.05), (0, 0)])
 def test_redirect_to_overloaded_master_pauses_others_if_retries_remain(timeout_s, expected_s):
-    """With a timeout of zero, the master is not retried, so there is nothing to wait for."""
+    """Once a standby confirms that the overloaded node is master, others wait for its retry.
+
+    With a timeout of zero, the master is not retried, so there is nothing to wait for.
+    """
     search = ManualSearch(timeout_s=timeout_s)
     search.respond(PRIMARY, problem_body("overloaded", retry_after_s=2))
     search.respond(SECONDARY, redirect_to("primary"))
@@ -170,6 +177,7 @@ def test_redirect_to_same_node_is_followed_once_per_retry_delay(redirected_at_s,
     search = ManualSearch()
     search.respond(PRIMARY, redirect_to("secondary"), term=7)
     search.advance_to(0.3)
+    # This response is unusable, so the secondary is scheduled for a retry.
     search.respond(SECONDARY, ELECTING, cluster="other")
 
     search.advance_to(redirected_at_s)
@@ -222,9 +230,10 @@ def test_feature_is_not_missing_if_one_licensed_node_responds():
         (0.8, 0.8 / MIN_STAGGERED_STARTS, 0.8 / CONFIG_CHECKS_PER_TIMEOUT),
     ],
 )
-def test_unanswered_search_polls_configuration_until_it_changes(
+def test_search_without_responses_polls_configuration_until_it_changes(
     timeout_s, first_check_s, interval_s
 ):
+    """The third check finds changed settings, which ends the search before its timeout."""
     has_config_changed = Mock(side_effect=[False, False, True])
     search = ManualSearch(timeout_s=timeout_s, on_no_response=has_config_changed)
     assert search.run_to_deadline().took_s == pytest.approx(first_check_s + 2 * interval_s)
@@ -261,6 +270,7 @@ def test_requests_pending_at_deadline_are_reported_as_timed_out():
 
 
 def test_connect_timeout_of_first_attempt_is_reported_despite_short_timeout():
+    """A retry that had no time to connect is omitted from the error, but a first attempt is not."""
     search = ManualSearch(timeout_s=0.01)
     search.fail(PRIMARY, FailureKind.TIMED_OUT, sent=False)
     assert search.run_to_deadline().probes[0].endpoint == search.requests[0].endpoint
@@ -332,6 +342,7 @@ def test_failure_reports_whether_response_showed_that_master_exists(body, master
     "body, expected", [(STALE_GRANT, True), (ELECTING | {"term": 3}, False), (ELECTING, False)]
 )
 def test_only_master_with_outdated_term_suggests_rollback(body, expected):
+    """A grant in a term below the known one (7) may mean that the servers were restored."""
     result = result_of_only_response(body, term=7)
     assert result.may_be_rolled_back is expected
     assert not result.is_rollback_pending  # No majority follows that master.
@@ -363,6 +374,10 @@ def test_cancelled_request_may_have_acted_unless_it_was_long_poll(granting_node,
 
 
 def test_cluster_replacement_resends_request_that_may_have_been_executed():
+    """The client switches to a new cluster while its request to the primary is pending.
+
+    It must send that request again, and report that the first one may have taken a seat.
+    """
     search = ManualSearch()
     search.advance_to(0.2)
     for node in (SECONDARY, TERTIARY):
@@ -375,6 +390,7 @@ def test_cluster_replacement_resends_request_that_may_have_been_executed():
 
 @pytest.mark.parametrize("responded_at_s, status_count", [(1, 3), (10, 0), (10.01, 0)])
 def test_stale_master_triggers_status_requests_only_before_deadline(responded_at_s, status_count):
+    """A grant in an outdated term makes the client query all three nodes, to detect a restore."""
     search = ManualSearch(timeout_s=10)
     search.advance_to(responded_at_s)
     search.respond(PRIMARY, STALE_GRANT)
@@ -386,7 +402,8 @@ def test_stale_master_triggers_status_requests_only_before_deadline(responded_at
 @pytest.mark.parametrize(
     "kind, expected", [(FailureKind.TIMED_OUT, True), (FailureKind.RESET, False)]
 )
-def test_failed_long_poll_is_reported_as_held_only_after_timeout(kind, expected):
+def test_failed_long_poll_is_described_as_held_only_if_it_timed_out(kind, expected):
+    """The error says that a node "held" the request only if the node may have been waiting."""
     search = ManualSearch()
     search.respond(PRIMARY, ELECTING)  # The client follows up with a long poll.
     search.fail(PRIMARY, kind, sent=True)

@@ -337,9 +337,10 @@ def mismatch_kinds(servername, nodes):
     ],
 )
 @pytest.mark.parametrize("outcome", ["refused", "gateway error"])
-def test_unreachable_entry_is_misnamed_unless_it_may_match_reported_name(
+def test_unreachable_entry_is_reported_as_wrong_name_only_if_it_cannot_match(
     entry, reported_name, may_match, outcome
 ):
+    """SERVERNAME's third entry is unreachable, and its peers call that server ``reported_name``."""
     names = ("1@a", "2@b", reported_name)
     nodes = [node_status(role, triad=names) for role in (PRIMARY, SECONDARY)]
     nodes.append(replace(UNREACHABLE, outcome=outcome))
@@ -361,6 +362,11 @@ def test_unreachable_entry_is_misnamed_unless_it_may_match_reported_name(
     ],
 )
 def test_single_entry_is_reported_if_its_server_has_peers(servername, reported_names, expected):
+    """SERVERNAME lists one server, but that server reports being part of a triad.
+
+    The entry is either a member (PART_OF_TRIAD) or another address, such as a load balancer
+    (ONE_ADDRESS).
+    """
     assert mismatch_kinds(servername, [node_status(SECONDARY, triad=reported_names)]) == expected
 
 
@@ -382,7 +388,11 @@ def test_single_entry_is_reported_if_its_server_has_peers(servername, reported_n
 def test_different_cluster_id_is_explained_unless_triad_is_forming(
     first_names, second_names, state, term, expected
 ):
-    """The members of a new triad have different IDs until their first election."""
+    """Two servers report different cluster IDs, which is normal only before the first election.
+
+    ``expected`` is part of the message about the second server (position 1), or None if there is no
+    message.
+    """
     first = replace(node_status(PRIMARY, cluster="two", triad=first_names), state=state, term=term)
     second = replace(first, role=SECONDARY, cluster="one", triad=(*second_names,))
     findings = check_servername(parse_servername("1@a,2@b,3@c"), [first, second, UNREACHABLE])
@@ -399,6 +409,7 @@ def test_different_cluster_id_is_explained_unless_triad_is_forming(
     [(TRIAD[:2], ("3@c",), [MismatchKind.OTHER_TRIAD]), (TRIAD, (), []), ((), ("3@c",), [])],
 )
 def test_server_listing_only_itself_is_reported_if_peers_list_more(peer_names, own_names, expected):
+    """The third server lists only itself, while its peers list more: it is running standalone."""
     peers = [node_status(role, triad=peer_names) for role in (PRIMARY, SECONDARY)]
     assert (
         mismatch_kinds("1@a,2@b,3@c", [*peers, node_status(TERTIARY, triad=own_names)]) == expected
@@ -420,6 +431,7 @@ def test_server_listing_only_itself_is_reported_if_peers_list_more(peer_names, o
 def test_main_triad_prefers_node_that_knows_master_and_lists_peers(
     first_fields, second_fields, expected_role
 ):
+    """``find_main_triad`` picks the node that the others are compared with, when they disagree."""
     first = replace(node_status(PRIMARY), **first_fields)
     second = replace(node_status(SECONDARY), **second_fields)
     assert find_main_triad([first, second]).role is expected_role

@@ -549,6 +549,7 @@ def test_known_master_is_tried_first_and_failed_master_last(master, last_master,
     ],
 )
 def test_triad_is_out_of_order_if_entry_has_wrong_role_or_cluster(servers, role, cluster, expected):
+    """SERVERNAME's first entry must lead to the known cluster's primary, unless it is alone."""
     observation = response(PRIMARY, term=7, is_master=False, role=role, cluster=cluster)
     assert make_tracker(servers).update(observation).is_in_order is expected
 
@@ -602,6 +603,7 @@ def test_nodes_changed_callback_runs_only_for_new_node_details():
 def test_cluster_is_superseded_if_only_master_of_new_cluster_responds(
     cluster, is_master, failed_nodes, expected
 ):
+    """The known cluster is gone only if one node is a new cluster's master and the others fail."""
     tracker = make_tracker(cluster=CLUSTER_ID)
     tracker.update(response(PRIMARY, term=7, is_master=is_master, cluster=cluster))
     for node in failed_nodes:
@@ -622,12 +624,17 @@ def test_cluster_is_superseded_if_only_master_of_new_cluster_responds(
         (response(TERTIARY, term=4, is_master=True, cluster="ffff"), False),
     ],
 )
-def test_rollback_is_refuted_by_higher_term_rival_or_replaced_master(observation, expected):
+def test_suspected_rollback_is_refuted_by_conflicting_response(observation, expected):
+    """The client suspects a restore from backup, with the secondary as master in term 3.
+
+    A higher term, a second master in term 3, or another cluster ID at the secondary disproves that.
+    """
     candidate = RollbackCandidate(SECONDARY, make_node_info(term=3, role=Role.SECONDARY))
     assert candidate.is_refuted_by(observation) is expected
 
 
 def test_accepted_rollback_resets_master_and_terms():
+    """After a confirmed restore to term 3, only that term and a new generation remain."""
     tracker = make_tracker(master=PRIMARY, term=7, failed_term=6, disputed_term=5, generation=3)
     tracker.accept_rollback(tracker.record_rejected_master(PRIMARY, make_node_info(term=3)))
     assert tracker.topology == make_tracker(term=3, generation=4).topology
@@ -643,6 +650,7 @@ def test_rollback_of_other_cluster_is_ignored(cluster):
 
 @pytest.mark.parametrize("known_cluster, new_cluster", [("a", "b"), ("b", "a")])
 def test_generation_increases_with_second_report_of_new_cluster(known_cluster, new_cluster):
+    """``generation`` counts cluster replacements, each of which needs reports from two nodes."""
     tracker = make_tracker(cluster=known_cluster, term=7, generation=3)
 
     topology = tracker.update(response(PRIMARY, term=9, is_master=True, cluster=new_cluster))

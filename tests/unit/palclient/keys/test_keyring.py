@@ -28,7 +28,8 @@ def test_key_entered_again_remembers_add_on_from_first_activation(subscriber):
     assert add_on_signature in read_stored_key(subscriber).signatures
 
 
-def test_key_entered_again_remembers_subscription_from_deleted_license_file(subscriber):
+def test_reactivated_key_remembers_feature_from_deleted_license_file(subscriber):
+    """The key first yields a 30-day add-on. The add-on stays on record, so that it is renewed."""
     subscriber.shop_handler = lambda _: subscriber.local_license.issue("ADDON", days=30)
     subscriber.activate_key()
     subscriber.local_license.path.unlink()
@@ -47,7 +48,9 @@ def test_key_entered_in_third_product_still_belongs_to_first(subscriber):
 
 
 def test_renewal_without_version_keeps_highest_version_seen(subscriber):
+    """``renew_license`` passes no version, and must not erase the one that the application used."""
     subscriber.activate_key()
+    # The key is due daily. The application renews it on the first day, with its version.
     subscriber.jump_clock(DAY_S)
     subscriber.start_app(version="1.0").exit()
 
@@ -58,6 +61,7 @@ def test_renewal_without_version_keeps_highest_version_seen(subscriber):
 
 
 def test_outage_after_refusal_restarts_backoff_and_clears_refusal_message(subscriber):
+    """Three renewals fail: outage, refusal, outage. The last counts as a first failure."""
     subscriber.activate_key()
     for error in (OSError(), ActivationRefused("Your card was declined."), OSError()):
         subscriber.fail_shop_requests(error)

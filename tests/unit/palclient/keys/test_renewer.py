@@ -28,15 +28,18 @@ def renewer(subscriber, keyring):
 
 def test_each_check_restarts_check_interval(subscriber, renewer):
     subscriber.advance(2 * CHECK_INTERVAL_S, step_s=CHECK_INTERVAL_S / 4)
+    # The initial check, and one for each of the two intervals.
     assert renewer.checks == 3
 
 
 def test_reminder_is_not_delayed_while_checks_complete_on_time(subscriber, renewer):
+    """An expiry reminder waits only for a pending or overdue renewal check."""
     subscriber.advance(5 * CHECK_INTERVAL_S, step_s=CHECK_INTERVAL_S)
     assert not renewer.should_delay_reminder()
 
 
 def test_second_pending_renewal_delays_reminder_again(subscriber, keyring, renewer):
+    """An expiry reminder waits a limited time for a renewal. Each renewal gets that time anew."""
     for _ in range(2):
         keyring.is_call_in_progress.return_value = True
         assert renewer.should_delay_reminder()
@@ -47,6 +50,7 @@ def test_second_pending_renewal_delays_reminder_again(subscriber, keyring, renew
 
 
 def test_reminder_is_delayed_again_one_day_after_hung_renewal(subscriber, keyring, renewer):
+    """A hung renewal delays an expiry reminder for a limited time, which resets by the next day."""
     keyring.is_call_in_progress.return_value = True
     for _ in range(2):
         assert renewer.should_delay_reminder()

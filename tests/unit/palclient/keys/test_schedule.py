@@ -90,10 +90,11 @@ def test_jitter_differs_between_keys():
     assert len(set(schedule_renewals(keys, NOW, remind_days=7).values())) > 10
 
 
-def test_backoff_starts_at_failure_but_expired_key_is_retried_hourly():
+def test_backoff_counts_from_failure_but_hourly_retry_counts_from_request():
     # The request was sent 50 minutes ago, and has only just failed.
     slow_failure = {"outcome": UNREACHABLE, "requested_at": NOW - 50 * MINUTE_S}
     assert renewal_delay([make_line(days_left=30)], failures=1, **slow_failure) == MINUTE_S
+    # An expired license is retried an hour after the last request, which is in 10 minutes.
     assert renewal_delay([make_line(days_left=-1)], failures=9, **slow_failure) == 10 * MINUTE_S
 
 

@@ -137,6 +137,7 @@ def test_trial_expiry_is_unchanged_when_computer_id_changes(simulate_computer, l
 
 
 def test_zero_padded_mac_address_is_unique_uuid():
+    """A firmware UUID of zeros and a MAC address must not be mistaken for a placeholder."""
     assert is_unique_uuid("00000000-0000-0000-0000-0A0B0C0D0E0F")
 
 

@@ -235,7 +235,7 @@ def test_line_wrapped_inside_name_is_rejoined_without_space():
 
 
 def test_ansi_color_codes_are_ignored():
-    """``grep --color`` writes them."""
+    """A report that was filtered with ``grep --color`` must parse like the plain one."""
     plain = "\n".join(REPORT_LINES)
     colored = plain.replace("flow", "\x1b[01;31m\x1b[Kflow\x1b[m\x1b[K")
     assert read_lmstat(colored.encode()) == read_lmstat(plain.encode())

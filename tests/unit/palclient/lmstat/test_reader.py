@@ -149,14 +149,10 @@ def test_expiry_formats_are_normalized(expiry: str, expected: str) -> None:
 
 
 def test_number_after_display_is_parsed_as_pid() -> None:
-    """Some vendor daemons print it there."""
+    """Some vendor daemons print the process ID after the display name in a user's line."""
     user_line = "    ann PC9 PC9 43360 (v31) (lic2/28000 201), start Thu 1/7 9:04\n"
-    (parse_single_feature,) = read_lmstat(
-        f"{USAGE_REPORT.splitlines()[0]}\n{user_line}".encode()
-    ).usage
-    assert parse_single_feature.holders[0].holder == Holder(
-        user="ann", host="PC9", display="PC9", pid=43360
-    )
+    (feature,) = read_lmstat(f"{USAGE_REPORT.splitlines()[0]}\n{user_line}".encode()).usage
+    assert feature.holders[0].holder == Holder(user="ann", host="PC9", display="PC9", pid=43360)
 
 
 @pytest.mark.parametrize("suffix", ["", " 4711", " solver"])

@@ -43,7 +43,11 @@ def test_entry_with_strongest_evidence_classifies_whole_file():
 @pytest.mark.parametrize(
     "value, is_unrelated", [("Main Server lic1", False), ("https://lic1", True)]
 )
-def test_user_filter_selects_title_but_not_url(value, is_unrelated, has_selected_name):
+def test_user_filter_overrides_prose_value_but_not_url(value, is_unrelated, has_selected_name):
+    """An entry that matches the user's filter is redirected even if its value looks like prose.
+
+    A URL still marks it as belonging to another application.
+    """
     (classification,) = classify_ini(
         f"[Main]\nSERVERNAME={value}", is_selected=True, has_selected_name=has_selected_name
     )

@@ -87,7 +87,7 @@ def test_diff_matches_difflib(tmp_path: Path, encoding: str, filler: str) -> Non
 
 
 def test_diff_escapes_control_characters(tmp_path: Path) -> None:
-    """They could move the terminal's cursor."""
+    """Control characters from an INI file are escaped, as they could move the cursor."""
     path = write_ini(tmp_path, text="[A]\n;\x1b[2J\nSERVERNAME=27000@a\x07\n")
     assert all(
         char.isprintable() or char == "\n" for char in plan_redirect(path, to=NEW_TRIAD).diff()

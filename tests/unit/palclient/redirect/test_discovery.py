@@ -238,6 +238,7 @@ def test_short_unc_path_is_grouped_by_host(path, host):
     "parts, is_tree", [((), False), (("*",), False), (("**", "a"), True), (("a", "**"), False)]
 )
 def test_candidate_is_tree_only_if_pattern_starts_with_double_star(parts, is_tree):
+    """``is_tree`` means that a directory is searched together with all of its subdirectories."""
     assert CandidatePath(order=0, path="pcs", parts=parts).is_tree is is_tree
 
 
@@ -257,7 +258,7 @@ def test_glob_is_split_before_first_wildcard_component(pattern, directory, parts
     assert candidate.parts == parts
 
 
-def test_glob_ignores_files_and_directories_that_lack_literal_name(tmp_path):
+def test_glob_with_literal_file_name_reports_only_existing_matches(tmp_path):
     write_sample_tree(tmp_path)
     results = plan_redirect(tmp_path / "*" / "c.ini", to=NEW_TRIAD).results
     assert [Path(result.path) for result in results] == [tmp_path / "sub" / "c.ini"]
@@ -277,6 +278,7 @@ def test_outcome_of_empty_directory_names_files_searched_for(tmp_path, ini_names
 
 @pytest.mark.parametrize("name", ["existing.cfg", "missing.ini"])
 def test_retried_search_result_is_filtered_by_ini_name(tmp_path, name):
+    """A ``DiscoveredPath`` came from an earlier search, so it is skipped unless named cam.ini."""
     write_ini(tmp_path, "existing.cfg")
     plan = plan_redirect(DiscoveredPath(tmp_path / name), to=NEW_TRIAD, ini_names="cam.ini")
     assert [outcome.why for outcome in plan.outcomes] == [Why.UNRELATED]

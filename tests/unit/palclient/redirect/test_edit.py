@@ -276,6 +276,7 @@ def test_add_uses_line_ending_of_section_header_or_else_of_file(tmp_path, text, 
     "path_type, status", [(str, Status.CHANGED), (DiscoveredPath, Status.SKIPPED)]
 )
 def test_add_creates_third_party_file_only_if_user_named_it(tmp_path, path_type, status):
+    """A missing odbc.ini is created if passed as an argument, but not if a search had found it."""
     report = apply_redirect(path_type(tmp_path / "odbc.ini"), add="License")
     assert single_outcome(report).status is status
 

@@ -33,6 +33,7 @@ def test_sections_normalize_keys_and_ignore_lines_that_are_not_settings():
     ],
 )
 def test_full_connection_needs_two_keys_of_one_service(lines, expected):
+    """One database or mail key is weak evidence that an INI section configures such a service."""
     settings = dict(line.split("=") for line in lines.split())
     assert evidence.has_full_connection(settings) is expected
 

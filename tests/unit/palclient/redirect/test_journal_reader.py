@@ -119,7 +119,11 @@ def test_missing_invalid_or_newer_header_is_rejected(tmp_path, header, message):
 def test_unstarted_change_is_dropped_only_if_run_recorded_all_writes(
     tmp_path, event, written_count, expected_numbers
 ):
-    """Change 1 was in progress at the end, and nothing shows that change 2 was ever started."""
+    """A change without an outcome needs no undo if the run ended and recorded all of its writes.
+
+    Of five changes, 0 was written, 1 was in progress, 2 has no outcome, 3 has an unknown one and 4
+    was left untouched. Only change 2 depends on the end record.
+    """
     records = [
         {"n": 0, "became": "written"},
         {"n": 3, "became": "unknown"},
@@ -141,7 +145,11 @@ def test_unstarted_change_is_dropped_only_if_run_recorded_all_writes(
 def test_history_restarts_if_edited_file_has_original_servername(
     tmp_path, second_old, second_digest, history_length
 ):
-    """Two runs change one file. An undo must keep an edit that was made between them."""
+    """Two runs change one file. An undo must keep an edit that was made between them.
+
+    If the second run finds the original SERVERNAME ("lic2") in a file with another digest, the
+    first change is dropped from the history.
+    """
     records = encode_change_record(n=0, old="lic2", old_sha256="bb")
     records += encode_change_record(n=1, old=second_old, old_sha256=second_digest)
     content = read_journal(str(write_ini(tmp_path, "journal", JOURNAL_HEADER + records)))
@@ -151,6 +159,7 @@ def test_history_restarts_if_edited_file_has_original_servername(
 
 @pytest.mark.parametrize("number, added_count", [(0, 0), (1, 0), (2, 1), (5, 4)])
 def test_states_are_padded_only_up_to_change_number(number, added_count):
+    """``extend_states`` appends just enough OPEN entries to make ``number`` a valid index."""
     states = bytearray([ChangeState.WRITTEN] * 2)
     extend_states(states, number)
     assert list(states[2:]) == [ChangeState.OPEN] * added_count

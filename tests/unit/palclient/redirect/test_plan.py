@@ -231,6 +231,7 @@ def test_invalid_port_or_section_is_rejected_even_without_files(arguments):
 
 
 def test_redirect_and_undo_keep_group_but_not_mtime_by_default(tmp_path):
+    """By default, a rewritten file must keep its group, and gets a new modification time."""
     expected = WriteOptions(allow_group_change=False, preserve_mtime=False)
     plan = plan_redirect(write_ini(tmp_path), to=NEW_TRIAD)
     assert plan.options == expected

@@ -29,5 +29,6 @@ def test_outcome_of_registry_change_has_no_line_number():
     ],
 )
 def test_from_list_selects_only_consecutive_servers(old, expected):
+    """``--from "1@b;1@c;"`` changes the port only where those two servers follow each other."""
     options = ServerNameEditOptions(port=7, old_values=frozenset({"1@b;1@c;"}))
     assert plan_value_change("path", "target", old, options).new == expected

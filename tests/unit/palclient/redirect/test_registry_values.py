@@ -53,6 +53,7 @@ def test_canceled_write_keeps_value_and_reports_concurrent_edit(registry, curren
 
 @pytest.mark.parametrize("current", ["1@a", "1@z", None])
 def test_undo_of_modified_value_is_skipped_and_reports_intended_change(registry, current):
+    """Three runs changed the value from 1@lic to 4@lic, and it was then edited or deleted."""
     registry[KEY][VALUE_NAME] = current
     history = [make_change(old=f"{port}@lic", new=f"{port + 1}@lic") for port in (1, 2, 3)]
     outcome = plan_value_restore(history, with_diff=False)
@@ -72,6 +73,7 @@ def test_undo_of_modified_value_is_skipped_and_reports_intended_change(registry,
 def test_undo_suspects_logoff_only_if_other_users_value_is_missing(
     registry, key, current, suspects_logoff
 ):
+    """Windows unloads a user's registry keys at logoff, which makes their values look deleted."""
     registry[key][VALUE_NAME] = current
     outcome = plan_value_restore([make_change(old="1@old", new="1@new", key=key)], with_diff=False)
     assert ("logged on" in outcome.reason) is suspects_logoff

@@ -247,7 +247,7 @@ def test_listed_state_and_counts_follow_last_journal_event(tmp_path, event, writ
 
 
 def test_runs_are_listed_newest_first(tmp_path):
-    """The name of a journal starts with its date."""
+    """Runs are sorted by the file names of their journals, which start with the date."""
     for year in (2021, 2022, 2020):
         plan = plan_redirect(write_ini(tmp_path), to=NEW_TRIAD)
         plan.apply(journal=get_journal_directory() / f"{year}.jsonl")
@@ -274,6 +274,7 @@ def test_cleanup_counts_files_that_killed_undo_had_restored(tmp_path):
 
 
 def test_second_cleanup_removes_temp_files_of_all_timed_out_changes(tmp_path, monkeypatch):
+    """If the cleanup of a killed run times out, the next cleanup must finish the job."""
     for number in range(3):
         write_ini(tmp_path, f"{number}.ini")
     simulate_killed_run(tmp_path, tmp_path / "journal", written=2)

@@ -150,7 +150,7 @@ def test_undo_of_several_runs_reports_latest_and_original_values(tmp_path):
 
 
 @pytest.mark.parametrize("first, second", [("1@a", "1@bb"), ("1@bb", "1@a")])
-def test_undo_restores_file_that_lacks_change_of_last_run(tmp_path, first, second):
+def test_undo_restores_file_that_was_reverted_to_result_of_first_run(tmp_path, first, second):
     path = write_ini(tmp_path)
     for servername in (first, second):
         plan_redirect(path, to=servername).apply(journal=tmp_path / "journal")
@@ -171,6 +171,7 @@ def test_undo_skips_file_whose_servername_was_edited_between_runs(tmp_path, orig
 def test_undo_removes_temp_file_even_if_nothing_needs_restoring(tmp_path):
     plan = plan_redirect(write_ini(tmp_path), to=NEW_TRIAD)
     journal = plan.apply().journal
+    # The file already has its old content again, but a temporary file of the run remains.
     write_ini(tmp_path, text=OLD_INI)
     temp_file = write_ini(tmp_path, get_temp_file_name(plan.changes[0], plan.run))
     undo_redirect(journal)

@@ -292,6 +292,7 @@ def test_appended_run_keeps_run_id_and_counts_changes_of_both_runs(tmp_path):
     UndoJournal.create(path, run_id="ab", changes=[change] * 3).close()
 
     journal = UndoJournal.create(path, run_id="cd", changes=[change] * 2)
+    # Changes are numbered from 0 across both runs, so 4 is the last one.
     journal.record_start(4)
     journal.close()
 

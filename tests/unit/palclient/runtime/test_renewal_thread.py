@@ -31,6 +31,7 @@ def test_exiting_thread_keeps_log_forwarder_of_its_successor() -> None:
         second_thread.start()
         assert second_started.wait(30)
 
+    # This thread acts as the first renewal thread, and exits while a second one is running.
     with Client("1@127.0.0.1") as client:
         renewal_thread: Any = client._provider.open().renewal_thread
         second_thread = threading.Thread(

@@ -37,7 +37,7 @@ def load_trusted_certs(tmp_path, content):
     "encode", [*PEM_ENCODERS.values(), ssl.PEM_cert_to_DER_cert], ids=[*PEM_ENCODERS, "DER"]
 )
 def test_concatenated_ca_file_trusts_exactly_its_certificates(tmp_path, encode):
-    """The system's certificates are not added."""
+    """Both certificates of the file are trusted in any encoding, and the system's are not."""
     pems = [trustme.CA().cert_pem.bytes().decode() for _ in range(2)]
     assert load_trusted_certs(tmp_path, b"".join(map(encode, pems))) == set(
         map(ssl.PEM_cert_to_DER_cert, pems)

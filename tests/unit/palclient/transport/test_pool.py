@@ -42,7 +42,7 @@ def test_each_use_restarts_idle_period():
         pool.release(connection, now)
 
 
-def test_expiry_of_surplus_connection_keeps_newer_one_to_same_server():
+def test_expiry_of_old_idle_connection_keeps_newer_one_to_same_server():
     pool = ConnectionPool()
     now = SURPLUS_IDLE_TIMEOUT_S
     add_idle_connection(pool, "lic1", now=0.0)

@@ -182,6 +182,7 @@ def test_lint_sorts_problems_on_same_line_by_column(
 def test_lint_exits_with_2_for_missing_file_or_invalid_arguments(
     working_directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    """A missing file returns the usage error code, and invalid arguments exit with it."""
     assert not list(working_directory.iterdir())
     assert run_license(capsys, "lint", "nope")[0] == 2  # ExitCode.USAGE
     for arguments, message in (
@@ -197,6 +198,7 @@ def test_lint_exits_with_2_for_missing_file_or_invalid_arguments(
 
 def test_lint_suggests_closest_feature_for_typo_at_start_or_end(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
+    # The last 36 names are decoys, such as "a0". File a is the license, and b the options file.
     names = ["mesher", "solver", *(f"{letter}{n}" for letter in "amsz" for n in range(9))]
     (tmp_path / "a").write_text("".join(f"FEATURE {name} v 1.0 permanent 1\n" for name in names))
     (tmp_path / "b").write_text("INCLUDE besher USER u\nINCLUDE solve1 USER u\n")
@@ -229,6 +231,8 @@ def test_lint_warns_about_expiry_only_if_renewal_leaves_gap(
 def test_show_and_lint_check_expiry_against_utc_date(
     sign_template, license_command, zone, now, is_expired
 ):
+    """The license is valid through 2040-06-30 UTC. In ``zone``, ``now`` (UTC) is another date."""
+
     class FrozenDatetime(datetime):
         @classmethod
         def now(cls, tz=None):

@@ -143,11 +143,13 @@ def test_trial_period_starts_at_first_use(local_license, run_license_new, capsys
     assert "Warning" not in output.err
     assert "trial_file" in output.out
 
+    # Time that passes before the first checkout does not count.
     local_license.move_clock(days=100)
     assert trial_days_left(local_license, "FEA", version="2") == 14
 
 
 def test_reissued_trial_restarts_only_with_new_trial_id(local_license, run_license_new):
+    """A 14-day trial is issued three times, five days apart. Only the third has a new trial ID."""
     days_left_by_license = []
     for id_option in ("", "", "--trial-id second"):
         assert run_license_new(f"--feature CAM --trial-days 14 {id_option}") == 0

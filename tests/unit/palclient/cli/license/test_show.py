@@ -38,7 +38,7 @@ def test_show_prints_default_failover_time_without_heartbeat_interval(working_di
 def test_show_and_lint_escape_control_characters(
     working_directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """They could move the terminal's cursor."""
+    """Control characters from a license file are escaped, as they could move the cursor."""
     (working_directory / "l.dat").write_text(
         SAMPLE_LICENSE.replace("lic1", "lic\x1b[2J")
         .replace(" A ", " A\x1b[2J ")

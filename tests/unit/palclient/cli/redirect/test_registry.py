@@ -178,6 +178,7 @@ def test_undo_by_another_user_restores_each_users_value(registry):
 
 
 def test_undo_skips_edited_or_deleted_values_and_restores_others(registry):
+    """Three values are redirected twice. Then the first is edited, and the second is deleted."""
     for key in REGISTRY_KEYS[:3]:
         registry[key][VALUE_NAME] = "1@a"
     assert run_registry_redirect() == 0
@@ -185,6 +186,7 @@ def test_undo_skips_edited_or_deleted_values_and_restores_others(registry):
     registry[REGISTRY_KEYS[0]][VALUE_NAME] = "3@own"
     del registry[REGISTRY_KEYS[1]][VALUE_NAME]
 
+    # Exit code 1 reports that the undo is incomplete.
     assert run_undo() == 1
     assert [registry[key].get(VALUE_NAME) for key in REGISTRY_KEYS[:3]] == ["3@own", None, "1@a"]
 

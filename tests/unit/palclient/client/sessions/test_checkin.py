@@ -6,6 +6,7 @@ from tests.support.simulated.clients import TTL_S
 
 
 def test_close_confirms_checkins_of_every_batch(scenario, monkeypatch):
+    # With one lease ID per request, the two leases need two batches.
     monkeypatch.setattr(checkin, "MAX_IDS", 1)
     session = scenario.client._provider.open()
     with scenario.checkout(), scenario.checkout():
@@ -15,7 +16,7 @@ def test_close_confirms_checkins_of_every_batch(scenario, monkeypatch):
     assert session.leases.pending_checkins == {}
 
 
-def test_server_counts_as_unresponsive_from_checkin_timeout_until_next_response(borrower):
+def test_checkin_timeout_marks_server_unresponsive_until_next_response(borrower):
     lease = borrower.checkout()
     route = lease._session.route
     borrower.set_network_fault("drop-responses", seconds=10)

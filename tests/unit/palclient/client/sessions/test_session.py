@@ -24,8 +24,10 @@ from tests.support.stubs import faulty_servers
 
 
 def test_lease_is_lost_once_two_nodes_report_new_cluster_id() -> None:
+    """One node with another cluster ID may be misconfigured. Two mean the cluster was replaced."""
     client = Client("27000@lic1,27001@lic2,27002@lic3", reacquire="never")
     session = client._provider.open()
+    # Give the session a lease from the cluster "old", without contacting a server.
     record = LeaseRecord(
         Grant(**grant_body("id-1"), node="27000@lic1", role=None, cluster="old", term=7),
         make_checkout_request(),
@@ -35,6 +37,7 @@ def test_lease_is_lost_once_two_nodes_report_new_cluster_id() -> None:
     lease = Lease(session, record)
 
     def state_after_response(node: int, cluster: str) -> LeaseState:
+        """Record a standby's response with this cluster ID, and return the lease's state."""
         session.tracker.update(
             NodeResponded(
                 node=node,

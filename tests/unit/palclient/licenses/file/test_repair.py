@@ -186,6 +186,8 @@ def test_line_repair_does_not_invalidate_intact_license():
 
 
 def test_exceeding_repair_limit_is_reported_on_install_and_open(monkeypatch, tmp_path):
+    """A license with too many wrapped lines is repaired in part, and the user is told why."""
+    # Lower the limits, so that nine lines exceed the repair budget and the list of diagnostics.
     monkeypatch.setattr(line_restorer, "MAX_GUESSED_CHARACTERS", 3000)
     monkeypatch.setattr(diagnostics, "MAX_DIAGNOSTICS", 2)
     lines = [

@@ -7,11 +7,13 @@ from palclient.client.sources.borrowed.files import iter_stored_seats
 
 
 def read_last_use():
+    """Return the time of last use that is stored with the only borrowed seat."""
     [store] = iter_stored_seats()
     return store.seat.used_at
 
 
 def test_checkin_and_checkout_each_record_last_use(borrower):
+    """A borrowed seat stores when it was last used, to detect a clock that is set back."""
     with borrower.checkout_and_borrow():
         borrower.simulation.advance(100)
     assert read_last_use() == pytest.approx(wall_clock.read_clock(), abs=1)

@@ -168,6 +168,7 @@ def test_floating_license_at_target_path_is_moved_to_backup(local_license, issue
 def test_concurrent_installs_preserve_all_licenses(local_license, issue, monkeypatch):
     real_merge = installing.merge_licenses
 
+    # The delay makes the four installations overlap, unless they are serialized.
     def merge_slowly(*arguments):
         threading.Event().wait(0.05)
         return real_merge(*arguments)
