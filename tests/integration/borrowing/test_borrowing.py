@@ -80,6 +80,7 @@ def seats_in_use(triad: FakeTriad) -> int:
 def test_borrowed_seat_serves_one_offline_lease_at_a_time_until_returned(triad: FakeTriad) -> None:
     with Client(triad.servername) as online_client:
         seat = online_client.borrow("X", for_s=DAY_S)
+        # An empty problem means that the seat is usable.
         assert seat.problem == ""
         assert seats_in_use(triad) == 1
 
@@ -130,6 +131,7 @@ def test_interrupted_checkout_unlocks_borrowed_seat(triad: FakeTriad) -> None:
     """Otherwise no application could use the seat until this process exits."""
     with Client(triad.servername) as client:
         client.borrow("X", for_s=DAY_S)
+        # Imitate Ctrl-C after the checkout has locked the seat, but before it returns the lease.
         with (
             patch.object(client._provider.open().leases, "wake", side_effect=KeyboardInterrupt),
             pytest.raises(KeyboardInterrupt),
@@ -144,6 +146,10 @@ def test_interrupted_checkout_unlocks_borrowed_seat(triad: FakeTriad) -> None:
 def test_offline_option_selects_between_server_and_borrowed_seat(
     triad: FakeTriad,
 ) -> None:
+    """By default a checkout uses a reachable server; ``offline="prefer"`` uses a borrowed seat.
+
+    With "never", the borrowed seat is neither used nor mentioned, even if the server is down.
+    """
     with Client(triad.servername) as client:
         client.borrow("X", for_s=DAY_S)
         with client.checkout("X") as online, client.checkout("X", offline="prefer") as borrowed:
@@ -289,6 +295,7 @@ def test_signed_response_to_tampered_request_is_rejected(triad: FakeTriad) -> No
         for call in calls:
             with pytest.raises(NoServerReachable, match="does not match this answer and request"):
                 call()
+        # Clean up the unconfirmed borrow without the proxy.
         direct_client.return_borrowed("X")
 
 
@@ -590,6 +597,7 @@ def test_unconfirmed_borrow_can_be_returned_later(triad: FakeTriad) -> None:
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="POSIX only: fork")
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork:DeprecationWarning")
 def test_forked_child_does_not_keep_borrowed_seat_locked(triad: FakeTriad) -> None:
+    """After the parent's check-in, the seat is usable again while a forked child still runs."""
     with Client(triad.servername) as client:
         client.borrow("X", for_s=DAY_S)
         lease = client.checkout("X", offline="prefer")
@@ -627,6 +635,7 @@ def test_borrow_command_borrows_lists_and_returns_seat(
     assert cli.main(["borrow", "--list", *servers]) == 1
     assert "it was changed after palclient had written it" in capsys.readouterr().out
 
+    # Restore the file, so that the seat can be returned.
     path.write_text(path.read_text("utf-8").replace('"count": 9', '"count": 1'), "utf-8")
     assert cli.main(["borrow", "--return", "X", *servers]) == 0
     assert cli.main(["borrow", "--list", *servers]) == 0
@@ -661,7 +670,10 @@ def test_another_process_can_use_borrowed_seat_offline(triad: FakeTriad) -> None
 
 
 def test_doctor_test_checkout_does_not_fall_back_to_borrowed_seat(triad: FakeTriad) -> None:
-    """That would hide a master that stopped responding after the status request."""
+    """The test checkout of ``doctor`` must fail without a server, even if a seat is borrowed.
+
+    Using that seat would hide a master that stopped responding after the status request.
+    """
     with Client(triad.servername) as online_client, Client(UNREACHABLE_SERVER) as offline_client:
         online_client.borrow("X", for_s=DAY_S)
         facts = collector._try_checkout(

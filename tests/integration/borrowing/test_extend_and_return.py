@@ -373,6 +373,7 @@ def test_lease_keeps_seat_if_async_borrow_times_out_or_is_cancelled(make_pool, i
 @pytest.mark.parametrize("version", [CURRENT_RELEASE, RELEASE_0_3, RELEASE_0_2])
 @pytest.mark.parametrize("offline", ["prefer", "auto"])
 def test_borrow_after_application_restart_extends_same_seat(make_pool, version, offline):
+    """Three runs of an application each borrow for a longer time, using only one seat in total."""
     pool = make_pool("THREE_SEATS", version)
     seats = []
     for run_number in (1, 2, 3):
@@ -390,6 +391,10 @@ def test_borrow_after_application_restart_extends_same_seat(make_pool, version, 
 def test_borrow_from_new_server_leaves_seat_from_previous_server_intact(
     make_pool, get_server, kind, run_count
 ):
+    """Borrowing from a new server must not extend or replace a seat that another server lent.
+
+    If the application runs a second time, it extends only the seat from the new server.
+    """
     pool = make_pool(kind)
     with Client(get_server(RELEASE_0_3).servername, timeout=WAIT_TIMEOUT_S) as previous_client:
         previous_seat = previous_client.borrow(pool.feature, for_s=DAY_S)
@@ -552,6 +557,7 @@ def test_any_client_can_return_seat_borrowed_via_module_level_checkout(make_pool
 
 
 def test_single_seat_lease_keeps_one_seat_after_returning_three_borrowed(make_pool):
+    """A lease for one seat runs on a borrow of three. Returning that borrow frees only two."""
     pool = make_pool("THREE_SEATS")
     pool.new_client().borrow(pool.feature, for_s=DAY_S, count=3)
     lease = pool.checkout(pool.new_client(pid=2), offline="prefer")
@@ -578,6 +584,11 @@ def test_lease_stays_borrowed_if_return_reaches_no_server(make_pool, fault):
 @pytest.mark.parametrize("version", [CURRENT_RELEASE, RELEASE_0_3])
 @pytest.mark.parametrize("fault", ["response lost", "request delayed"])
 def test_unconfirmed_return_limits_lease_to_one_ttl_and_is_retried(make_pool, version, fault):
+    """Returning a borrowed seat gets no response, so the server may have applied the return.
+
+    The lease may then rely only on an ordinary TTL. Once the network recovers, the client must
+    complete the return without losing the seat.
+    """
     pool = make_pool(version=version)
     lease = pool.checkout()
     ttl_s = lease.grant.ttl_s
@@ -800,6 +811,7 @@ def test_refresh_adopts_extension_made_by_another_process(make_pool):
     pool = make_pool("ONE_SHARED_SEAT")
     first = pool.checkout()
     first.borrow(for_s=DAY_S, timeout=WAIT_TIMEOUT_S)
+    # A second process shares the borrowed seat, and then the first one extends it.
     second = pool.checkout(pool.new_client(pid=2))
     first.borrow(for_s=3 * DAY_S, timeout=WAIT_TIMEOUT_S)
     second.refresh()
@@ -843,6 +855,8 @@ except palclient.ConfigError as error:
 @pytest.mark.long
 @pytest.mark.parametrize("version", [RELEASE_0_3, RELEASE_0_2])
 def test_old_client_reads_extended_seat_and_returns_it_only_when_unused(make_pool, version):
+    """An earlier release must understand the files of a seat that this one has extended."""
+
     def return_with_old_client():
         command = [sys.executable, "-c", LIST_AND_RETURN_CODE, pool.server.servername, pool.feature]
         directory = release_source(version).directory
@@ -965,6 +979,10 @@ def test_user_message_explains_why_return_failed(make_pool, get_server):
 
 
 def test_borrow_command_uses_licensed_version_and_warns_of_second_borrow(make_pool, capsys):
+    """Without --version, the borrowed seat must cover the licensed version, 1.0.
+
+    Repeating the command borrows another seat instead of extending the first, so it warns.
+    """
     pool = make_pool("THREE_SEATS")
     command = ["borrow", pool.feature, "--for", "1d", "--servers", pool.server.servername]
     assert cli.main(command) == 0

@@ -176,6 +176,7 @@ def test_async_borrow_converts_held_seat(server):
 
 
 def test_denied_borrow_leaves_lease_unchanged(server, client):
+    # Forbid borrowing the only seat of F.
     server.options_file.write_text("BORROW_LOWWATER F 1\n")
     server.start()
     with client.checkout("F") as lease:
@@ -227,6 +228,10 @@ def test_borrow_from_old_server_takes_second_seat(tmp_path):
 
 
 def test_checkout_does_not_use_borrowed_seat_returned_just_before_locking(server, client):
+    """Another client returns the seat after a checkout finds its file, but before it locks it.
+
+    The checkout must fail, and leave no lock file behind.
+    """
     server.start()
     client.borrow("F", for_s=DAY_S)
     real_lock = borrowed_files.BorrowedSeatStore.lock_exclusive
@@ -313,6 +318,7 @@ def test_lease_removed_by_administrator_does_not_switch_to_borrowed_seat(server,
         user = server.pool()["holders"][0]["holder"]["user"]
         server.run_command("remove", "F", user)
         assert "administrator" in wait_for_event(events, Lost).reason
+        # Give the lease time to fall back to the borrowed seat, which it must not do.
         time.sleep(1.5)
         assert not lease.valid
 
@@ -394,6 +400,7 @@ def test_idle_lease_reacquires_seat_once_other_user_checks_in(server, client, ev
 
 
 def test_idle_timeout_does_not_apply_to_borrowed_seat(server, client):
+    # An ordinary seat would be released 1 s after the last touch().
     server.options_file.write_text("TIMEOUTALL 1\n")
     server.start()
     with client.checkout("F") as lease:
@@ -415,6 +422,7 @@ def borrow_then_force_remove(server, client):
 @pytest.mark.parametrize("wait", [0, 0.2])
 def test_removed_borrowed_seat_is_not_used_when_pool_is_full(server, client, wait):
     borrow_then_force_remove(server.start(), client)
+    # Another user takes the only seat, which the removal has freed.
     assert server.checkout().status == 201
     with pytest.raises(SeatsTaken):
         client.checkout("F", wait=wait)

@@ -223,6 +223,7 @@ def test_status_lmstat_lists_nodes_and_holders(
     assert re.search(r"(?m)^primary: license server UP \(MASTER\) v\d", stdout)
     assert re.search(r"(?m)^secondary: license server UP v\d", stdout)
 
+    # palclient's own lmstat parser must be able to read the output.
     status, usage = read_lmstat(stdout.encode())
     assert status.master is not None
     assert [(pool.feature, pool.total, pool.in_use) for pool in usage] == [("X", 2, 1), ("Y", 1, 0)]
@@ -250,6 +251,7 @@ def test_status_json_lists_nodes_and_holders(
 def test_status_exits_with_5_and_lists_servers_if_none_responds(
     json_option: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
+    """Two servers refuse the connection and one never responds. Each is listed with its cause."""
     with ExitStack() as stack:
         ports = [stack.enter_context(faulty_servers.closed_port()) for _ in range(2)]
         ports.append(

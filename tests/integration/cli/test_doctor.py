@@ -154,6 +154,7 @@ FAULTS: dict[str, tuple[FaultInjector, str, str]] = {
 
 @pytest.mark.parametrize("fault", FAULTS)
 def test_first_failed_check_identifies_injected_fault(fault: str, triad: FakeTriad) -> None:
+    """``FAULTS`` maps each fault to its injector, and the check and reason that must report it."""
     inject_fault, code, reason = FAULTS[fault]
     inject_fault(triad)
     if reason == "no-quorum":
@@ -222,6 +223,7 @@ def test_tls_check_fails_if_client_requires_tls_and_servers_lack_it(
 ) -> None:
     ini = triad.write_ini(tmp_path / "x.ini")
     ini.write_text(f"{ini.read_text()}TLS=yes\n")
+    # PAL-D05 is the TLS check.
     assert first_failure(doctor(ini=ini, timeout=TIMEOUT_S))[0] == "PAL-D05"
 
 
@@ -266,6 +268,7 @@ def test_doctor_queries_cause_of_lost_quorum_over_tls(tmp_path: Path, monkeypatc
 
 def test_unreachable_server_without_port_reports_default_port_range() -> None:
     diagnosis = doctor(servers="@127.0.0.4", timeout=TIMEOUT_S)
+    # PAL-D04 is the port check.
     assert first_failure(diagnosis)[0] == "PAL-D04"
     assert "127.0.0.4, each port from 27000 to 27009: " in str(diagnosis)
 
@@ -287,6 +290,7 @@ def test_doctor_reports_ini_file_overridden_by_environment_variable(
     ini.write_text("[L]\nSERVERNAME=27000@new\n")
     monkeypatch.setenv("PALCLIENT_INI", str(ini))
     monkeypatch.setenv("PALCLIENT_SERVERNAME", triad.servername)
+    # The second check (PAL-D02) looks for conflicting settings.
     check = doctor().checks[1]
     assert check.verdict == Verdict.WARNING
     assert check.reason == "overridden"
@@ -308,7 +312,7 @@ def test_doctor_reports_user_excluded_by_options_file(tmp_path: Path) -> None:
 
 
 def test_doctor_compares_license_file_with_servername(triad: FakeTriad, tmp_path: Path) -> None:
-    """The comparison also works if the servers are unreachable."""
+    """The check fails if the license file lists other servers, even if none is reachable."""
     path = triad.write_license(tmp_path / "x.lic")
     diagnosis = doctor(servers=triad.servername, license_file=path)
     assert diagnosis.is_healthy
@@ -392,7 +396,10 @@ def test_flexnet_servers_are_diagnosed_from_lmstat_output(
 def test_doctor_ignores_lmutil_that_cannot_start(
     triad: FakeTriad, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It may be built for another processor, or need a loader that is not installed."""
+    """A broken lmutil on the PATH must not stop ``doctor`` before its test checkout.
+
+    It may be built for another processor, or need a loader that is not installed.
+    """
     (tmp_path / "lmutil").write_text("#!/no/such/loader\n")
     (tmp_path / "lmutil").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -420,12 +427,16 @@ def test_doctor_times_out_if_reading_license_file_blocks() -> None:
         diagnosis = doctor(servers="27000@a.invalid", license_file=path, timeout=0.1)
     finally:
         path.unblocked.set()
+    # The configuration check (PAL-D01) reports the timeout, and later checks cannot run.
     assert first_failure(diagnosis) == ("PAL-D01", "invalid")
     assert "ports: timed out" in str(diagnosis)
 
 
 def test_timed_out_diagnosis_is_not_healthy(triad: FakeTriad) -> None:
-    """This holds whether or not the servers' status arrived before the timeout."""
+    """A diagnosis that ran out of time before its test checkout must not report success.
+
+    This holds whether or not the servers' status arrived before the timeout.
+    """
     facts = replace(doctor(servers=triad.servername).facts, is_complete=False, grant=None, usage=())
     for partial_facts in (facts, replace(facts, status=None)):
         diagnosis = Diagnosis(checks=run_checks(partial_facts))
@@ -444,7 +455,11 @@ def bundle_text(diagnosis: Diagnosis, directory: Path, *, redact: bool) -> str:
 def test_redacted_bundle_omits_names_from_files_environment_and_certificates(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Names in free text cannot be recognized by a pattern, so such text must not be quoted."""
+    """A redacted support bundle omits the names that its checks would otherwise quote.
+
+    Here they come from a certificate, LM_LICENSE_FILE, a license file and an invalid SERVERNAME. No
+    pattern can recognize names in such free text, so the whole text must be removed.
+    """
     (tmp_path / "x.lic").write_text("SERVER oldhost 001122334455\nstrayword\n")
     monkeypatch.setenv("LM_LICENSE_FILE", "Ann Smith.lic")
     with FakeTriad(

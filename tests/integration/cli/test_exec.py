@@ -156,7 +156,10 @@ def test_usage_error_exits_with_2(argv: list[str], capsys: pytest.CaptureFixture
 def test_signal_during_command_startup_is_forwarded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Otherwise the seat is returned, and the command runs without one."""
+    """A SIGTERM that arrives while Popen is starting the command must still terminate it.
+
+    Otherwise the seat is returned, and the command runs without one.
+    """
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
 
         def popen_with_signal(_arguments: list[str]) -> subprocess.Popen[bytes]:
@@ -181,6 +184,7 @@ def test_signal_delivered_to_background_thread_is_forwarded(triad: FakeTriad) ->
     ) as child:
         child.wait_for_line("running")
         threads = {int(task.name) for task in Path(f"/proc/{child.pid}/task").iterdir()}
+        # On Linux, signaling a thread's ID delivers the signal to that thread if possible.
         os.kill(min(threads - {child.pid}), signal.SIGTERM)
         try:
             child.wait_for_line("got SIGTERM")
@@ -213,7 +217,10 @@ def test_signals_are_forwarded_to_command(triad: FakeTriad) -> None:
 
 
 def test_short_ttl_frees_seat_soon_after_exec_is_killed() -> None:
-    """Batch systems kill a job without a warning when its machine fails."""
+    """A killed ``exec`` cannot check in, so --ttl 1 must override the server's TTL of 600 s.
+
+    Batch systems kill a job without a warning when its machine fails.
+    """
     with FakeTriad(features={"X": 1}, ttl_s=600, in_process=True) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         exec_arguments = ["exec", "X", "--ttl", "1", "--servers", triad.servername]
@@ -363,7 +370,7 @@ def test_seat_lost_during_command_startup_terminates_command(
 
 @needs_signals
 def test_sigint_is_forwarded_when_stdin_is_closed(triad: FakeTriad) -> None:
-    """Python sets ``sys.stdin`` to None in that case."""
+    """With stdin closed, ``sys.stdin`` is None. ``exec`` must still pass SIGINT to its command."""
     main = f"import sys; sys.stdin = None; {CLI_MAIN_CODE}"
     with PythonProcess(
         main, "exec", "X", "--servers", triad.servername, *python_command(PRINT_SIGNALS_CODE)
@@ -394,6 +401,8 @@ sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 @needs_signals
 def test_controlling_terminal_is_detected_when_stdin_is_redirected() -> None:
     """Otherwise the command would get each Ctrl-C twice: from the terminal and from exec."""
+    # The program runs on a pseudoterminal with stdin from /dev/null, and exits with 0 if exec
+    # detects the terminal.
     with PythonProcess(CHECK_TERMINAL_IN_PTY_CODE) as child:
         assert child.wait_for_exit() == 0, child.stderr
 

@@ -412,7 +412,10 @@ def test_aclose_with_invalid_timeout_leaves_client_open(triad: FakeTriad) -> Non
 
 
 def test_aclose_does_not_make_pending_checkin_raise(node: NullLicenseServer) -> None:
-    """An error from ``checkin`` would mask the exception that ended an ``async with`` block."""
+    """Closing the client while ``checkin`` awaits a response must let that call return normally.
+
+    An error from it would mask the exception that ended an ``async with`` block.
+    """
     checkin_requests: list[bytes] = []
 
     def ignore_first_checkin(connection: faulty_servers.StubConnection) -> None:
@@ -457,6 +460,7 @@ def test_aclose_aborts_pending_checkout_and_sends_checkin(node: NullLicenseServe
         await client.aclose()
         with pytest.raises(ClientClosed):
             await task
+        # The server may still grant the aborted checkout, so the client must check it in.
         assert any(request.startswith(b"DELETE") for request in server.requests), "no check-in"
 
     with faulty_servers.StubServer(make_behavior_ignoring_checkouts(node)) as server:
@@ -496,7 +500,10 @@ def test_checkout_rejected_after_signal_shutdown_raises_client_closed() -> None:
 
 
 def test_checkout_aborted_after_close_sends_its_own_checkin() -> None:
-    """The check-in sent during the close timed out, and no renewal thread is left to retry it."""
+    """A checkout that is aborted after the close must check in any seat that it was granted.
+
+    The check-in sent during the close timed out, and no renewal thread is left to retry it.
+    """
     master = StubMaster()
     is_closed = threading.Event()
     requests_after_close: list[bytes] = []
@@ -548,7 +555,9 @@ def test_aclose_aborts_checkout_on_another_event_loop(node: NullLicenseServer) -
         assert any(request.startswith(b"DELETE") for request in server.requests), "no check-in"
 
 
-def test_unconfirmed_checkin_returns_and_is_retried_in_background(node: NullLicenseServer) -> None:
+def test_checkin_without_response_does_not_raise_and_is_retried_in_background(
+    node: NullLicenseServer,
+) -> None:
     checkin_returned = threading.Event()
     retry_received = threading.Event()
 
@@ -961,5 +970,6 @@ def test_use_without_asyncio_loop_suggests_blocking_client() -> None:
             pass
 
     with pytest.raises(PalError, match="running asyncio event loop") as caught:
+        # Run the coroutine by hand, without an event loop.
         check_out().send(None)
     assert "the blocking Client" in caught.value.advice

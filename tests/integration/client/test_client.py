@@ -195,6 +195,7 @@ def test_lease_keeps_exactly_one_seat_through_failovers(
             assert pool_usage(triad).ids == (lease.id,)
 
         wait_until(lambda: client.counters.failovers >= 4, "the last change is reported")
+        # An unchanged sequence number shows that the seat was never checked out again.
         assert lease.grant.seq == original_grant.seq
         lease.ensure_held()
         lease.checkin()
@@ -853,7 +854,10 @@ def test_wait_lost_splits_very_long_wait_into_slices(
 def test_next_checkout_restarts_crashed_renewal_thread(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The thread crashes here because ``select`` rejects high file descriptors."""
+    """After the renewal thread crashes, a new checkout restarts it for old and new leases.
+
+    The simulated crash is the error that ``select`` raises for a high file descriptor.
+    """
     threads_before = set(threading.enumerate())
     real_wait = flow_scheduler.SocketWaker.wait
 
@@ -904,6 +908,7 @@ def test_garbage_collected_lease_warns_and_is_checked_in(shared_triad: FakeTriad
         with pytest.warns(ResourceWarning, match=r"X.*dropped without checkin"):
             del lease
         wait_until(lambda: pool_usage(shared_triad).in_use == 0, "the seat is returned")
+        # A lease that is still in use must not warn.
         with client.checkout("X") as active_lease, warnings.catch_warnings():
             warnings.simplefilter("error")
             del active_lease  # the with block still refers to it

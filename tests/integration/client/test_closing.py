@@ -57,6 +57,7 @@ def test_close_sends_no_checkin_for_checkout_that_never_connected(
         raise NotImplementedError
 
     monkeypatch.setattr(flows, "send_checkin", record_checkin)
+    # Connecting to this port hangs, so the checkout is never sent.
     with faulty_servers.blackholed_port() as port:
         client = Client(f"{port}@127.0.0.1")
         thread = threading.Thread(target=partial(pytest.raises, ClientClosed, client.checkout, "X"))

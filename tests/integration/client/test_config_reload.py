@@ -118,6 +118,7 @@ def test_lease_and_borrowed_seat_survive_switch_to_tls_and_access_key(old_server
         old_server.start("--ttl", TTL_S, *flags)
         ini.write_text(f"{ini.read_text()}CAFILE=ca.pem\nLICENSE_ACCESS_KEY={access_key}\n")
 
+        # Extending and returning the borrowed seat now need the new settings.
         assert borrowed_lease.borrow(for_s=6000, timeout=WAIT_TIMEOUT_S).until > original_expiry
         borrowed_lease.return_borrowed(timeout=WAIT_TIMEOUT_S)
         wait_until(lambda: office_client.config.tls.wanted, "the client has reloaded the INI file")

@@ -262,6 +262,7 @@ def test_acquired_event_has_weak_reference_to_lease() -> None:
         assert lease_snapshots == [(lease.id, True)]
         acquired = events[0]
         assert isinstance(acquired, Acquired)
+        # The weak reference must not make the event unpicklable.
         assert pickle.loads(pickle.dumps(acquired)) == acquired  # noqa: S301 - our own
 
         lease.checkin()
@@ -601,6 +602,7 @@ def test_lease_lost_error_blames_network_if_process_was_running(evidence):
     """An overdue renewal or a failed reclaim shows that the process was not suspended."""
     with run_stub_master(ttl_s=b"180") as (_, servername), Client(servername) as client:
         lease = client.checkout("X", reacquire="never")
+        # Expire the lease by passing future times to the client's lease table.
         record = lease._record
         table = lease._session.leases
         if evidence == "overdue renewal":
@@ -706,7 +708,10 @@ def test_many_leases_share_renewal_thread_and_use_at_most_1_kib_each() -> None:
 
 
 def test_event_arriving_as_idle_wait_times_out_is_delivered() -> None:
-    """A wait that has timed out must still reacquire the lock, and ``deliver`` may get it first."""
+    """An event that arrives just as the event thread's idle wait times out must not be lost.
+
+    A wait that has timed out must still reacquire the lock, and ``deliver`` may get it first.
+    """
     dispatcher = ThreadEventDispatcher()
     events: list[Event] = []
     pending = [Resumed(gap_s=2)]

@@ -275,6 +275,7 @@ def test_checkout_succeeds_with_two_faulty_servers(failure: FailureCase) -> None
         assert lease.state is LeaseState.HELD
         assert lease.grant.role is Role.SECONDARY
         lease.checkin()
+        # The failures must not cause a storm of retries.
         assert [len(server.connections) <= MAX_REQUESTS_PER_NODE for server in servers] == [
             True
         ] * 3
@@ -375,6 +376,7 @@ def test_briefly_overloaded_master_is_retried_without_failover() -> None:
         for role in ("secondary", "tertiary")
     ]
     with stub_triad(master, *standbys) as (servers, servername), Client(servername) as client:
+        # Find the master first. Then make it overloaded until it receives the next request.
         client.checkout("X").checkin()
         master.problem = "overloaded"
         master.retry_after_s = 0.1
@@ -486,6 +488,7 @@ def test_master_with_outdated_term_is_ignored() -> None:
 
 
 def test_two_masters_in_same_term_are_both_ignored_until_next_term() -> None:
+    """Only one master can win an election term, so the client trusts neither of two claimants."""
     primary = ScriptedNode(role="primary", term=3)
     secondary = ScriptedNode(role="secondary", term=3)
     primary_is_silent = threading.Event()
@@ -519,6 +522,7 @@ def test_two_masters_in_same_term_are_both_ignored_until_next_term() -> None:
         with pytest.raises(TriadUnavailable):  # the primary is now distrusted too
             client.checkout("X", timeout=SHORT_TIMEOUT_S)
 
+        # A new election resolves the conflict.
         primary.term = 4
         with client.checkout("X") as lease:
             assert lease.term == 4
@@ -575,7 +579,7 @@ def test_majority_cluster_wins_when_foreign_node_responds_first(
         assert all(count_checkouts(server) <= MAX_REQUESTS_PER_NODE for server in servers)
 
 
-def test_replaced_cluster_loses_old_leases_and_grants_new_ones() -> None:
+def test_cluster_replacement_invalidates_old_leases_but_allows_new_checkouts() -> None:
     nodes = [
         ScriptedNode(role="primary", term=9),
         *(

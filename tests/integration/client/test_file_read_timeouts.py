@@ -234,9 +234,10 @@ def test_servername_environment_variable_bypasses_hung_ini(network_share, triad,
 
 
 def test_unavailable_error_does_not_wait_for_hung_site_ini(network_share, tmp_path):
-    """The user's INI file lists stopped servers.
+    """A failed checkout must raise its error even if the site-wide INI file cannot be read.
 
-    After the failure, the client also reads the site-wide INI file, which is on the hung share.
+    The user's INI file lists stopped servers. After the failure, the client also reads the
+    site-wide file, which is on the hung share.
     """
     with FakeTriad({"F": 1}, in_process=True) as stopped_triad:
         write_ini_file(

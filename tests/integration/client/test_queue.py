@@ -9,7 +9,10 @@ from tests.support.processes.servers import ServerProcess
 
 
 def test_frequently_polling_client_does_not_overtake_in_queue(tmp_path):
-    """The first waiter polls rarely, like an older release or a client that has waited long."""
+    """A freed seat goes to the first waiter, even if the second one polls the server sooner.
+
+    The first waiter polls rarely, like an older release or a client that has waited long.
+    """
     with ServerProcess(tmp_path) as server, ThreadPoolExecutor() as executor:
         server.write_license(F="permanent 1")  # one seat
         server.start()

@@ -90,6 +90,7 @@ def test_seats_with_different_feature_count_or_version_are_not_shared(master: St
 
 
 def test_seat_call_succeeds_after_earlier_denial(master: StubMaster) -> None:
+    # Make the master deny the first checkout, by turning a canned error into "seats-taken".
     respond_normally = master.respond
     seats_taken_response = master.id_returned_response.replace(
         b"410 Gone", b"409 Conflict"

@@ -46,6 +46,7 @@ def test_no_page_is_shown_during_first_half_second(open_dialog, monkeypatch):
     dialog = open_dialog(servers="a;b;c")
 
     now[0] = 0.49
+    # Even after the checkout has failed, advance() returns no page until 0.5 s have passed.
     wait_until(lambda: dialog.advance() or "attempt" not in dialog._calls, "the error")
     assert dialog.advance() is None
 
@@ -75,6 +76,7 @@ def test_publisher_keys_passed_as_iterator_are_enforced(open_dialog, server):
     with Client(servername, publisher_keys=iter(keys)) as client, pytest.raises(NoServerReachable):
         client.checkout("G", timeout=0)
 
+    # An iterator that is already empty is rejected, instead of disabling verification.
     exhausted_keys = iter(keys)
     list(exhausted_keys)
     with pytest.raises(ConfigError, match="exhausted iterator"):
@@ -142,25 +144,30 @@ def test_access_key_joined_to_servername_is_redacted(open_dialog, tmp_path):
 
 
 def test_entered_server_replaces_site_server_for_later_checkouts(open_dialog, server, tmp_path):
+    # The site's server is unreachable.
     write_site_servername(tmp_path, "1@127.0.0.1")
     dialog = open_dialog(timeout=0.5)
     wait_for_page(dialog, PageKind.NO_RESPONSE)
     dialog.press(ButtonAction.CONNECT, server.start().servername)
+    # The checkout of G bypasses the dialog, so it must find the entered server in the settings.
     with wait_for_lease(dialog), checkout("G") as add_on_lease:
         assert add_on_lease.valid
 
 
 def test_entered_server_is_not_saved_if_down_or_missing_feature(open_dialog, server, tmp_path):
+    # The server is not running yet, and will have no license for OTHER.
     dialog = open_dialog("OTHER", timeout=0.2)
     wait_for_page(dialog, PageKind.SERVER)
     dialog.press(ButtonAction.CONNECT, server.servername)
     wait_for_page(dialog, PageKind.NO_RESPONSE, server.servername)
     server.start()
     wait_for_page(dialog, PageKind.REFUSED, "no license for OTHER")
+    # Saving would have created the user's settings directory.
     assert not (tmp_path / "user").exists()
 
 
 def test_site_server_is_not_copied_to_user_settings(open_dialog, server, tmp_path):
+    """Confirming the site's own server must save nothing, or later site changes would be hidden."""
     write_site_servername(tmp_path, server.servername)
     dialog = open_dialog()
     dialog.press(ButtonAction.CHANGE_SERVER)
@@ -168,17 +175,20 @@ def test_site_server_is_not_copied_to_user_settings(open_dialog, server, tmp_pat
     server.start()
     dialog.press(ButtonAction.CONNECT, page.server)
     wait_for_lease(dialog).checkin()
+    # Saving would have created the user's settings directory.
     assert not (tmp_path / "user").exists()
 
 
 def test_entered_server_is_used_but_not_saved_if_environment_overrides_it(
     open_dialog, server, dialog_environ, tmp_path
 ):
+    # An invalid value makes the dialog prompt for a server.
     dialog_environ["PALCLIENT_SERVERNAME"] = "a;b;c"
     dialog = open_dialog()
     wait_for_page(dialog, PageKind.SERVER, "not be saved")
     dialog.press(ButtonAction.CONNECT, server.start().servername)
     wait_for_lease(dialog).checkin()
+    # Saving would have created the user's settings directory.
     assert not (tmp_path / "user").exists()
 
 

@@ -31,4 +31,5 @@ def test_text_colors_meet_wcag_contrast_ratio(background, colors):
     ]
     for pair in (*pairs, (colors.text, colors.warning), (colors.on_accent, colors.accent)):
         darker, lighter = sorted(map(compute_luminance, pair))
+        # WCAG's formula for the contrast ratio, and its minimum for normal text (level AA).
         assert (lighter + 0.05) / (darker + 0.05) >= 4.5, pair

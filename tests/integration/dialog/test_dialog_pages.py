@@ -142,6 +142,7 @@ def test_queued_checkout_completes_while_help_is_open(open_dialog, server):
 def test_trial_page_reports_unreachable_server_and_retry_gets_seat(
     open_dialog, server, trial_arguments, local_license, tmp_path
 ):
+    # The site's server is not running yet, so the checkout falls back to the trial.
     write_site_servername(tmp_path, server.servername)
     lease = checkout("F", timeout=2, **trial_arguments)
     dialog = open_dialog(lease, SKETCH)
@@ -170,6 +171,7 @@ def test_trial_page_reports_that_server_license_is_for_older_version(
 def test_trial_page_offers_upgrade_to_owner_of_older_version(
     open_dialog, trial_arguments, local_license
 ):
+    # The purchased license does not cover version 2.0, so the checkout uses the trial.
     local_license.write("F", version="1.0")
     dialog = open_dialog(checkout("F", version="2.0", **trial_arguments), SKETCH)
     page = wait_for_page(dialog, PageKind.LEASE, "need an upgrade")
@@ -431,6 +433,7 @@ def test_subscription_expiring_in_open_window_defaults_to_retry(open_dialog, sho
     # The license lasts 30 days.
     local_license.move_clock(days=32)
     wait_for_page(dialog, PageKind.LEASE, "has no license")
+    # The page offers a Renew button, but its default is to retry the automatic renewal.
     assert wait_for_page(dialog, PageKind.LEASE, "Action.RENEW").default is ButtonAction.RETRY
 
 
@@ -440,15 +443,18 @@ def test_deactivation_needs_user_confirmation_and_shop_approval(open_dialog, sho
     wait_for_page(dialog, PageKind.LEASE, "Action.DEACTIVATE")
 
     dialog.press(ButtonAction.DEACTIVATE)
+    # The button only opens a confirmation page.
     prompt_page = wait_for_page(dialog, PageKind.DEACTIVATION)
     assert shop.deactivated_keys == []
     assert prompt_page.escape == ButtonAction.BACK
 
+    # The user confirms, but the shop refuses, so the license stays.
     shop.error = ActivationRefused("You have moved this key too often.")
     dialog.press(prompt_page.default)
     wait_for_page(dialog, PageKind.DEACTIVATION, "too often")
     assert lease.valid
 
+    # The shop accepts the second attempt, for the key that the fixture activated.
     shop.error = None
     dialog.press(prompt_page.default)
     page = wait_for_page(dialog, PageKind.LEASE, "use your key on another")

@@ -216,6 +216,7 @@ def test_double_click_on_activate_keeps_confirmation_page(
     )
     dialog.press(ButtonAction.ACTIVATE, "key")
     page = wait_for_page(dialog, PageKind.CONFIRMATION, "ready to use")
+    # The second click arrives after the confirmation has replaced the key field.
     dialog.press(ButtonAction.ACTIVATE, "")
     page = dialog.advance()
     assert page.state == PageKind.CONFIRMATION
@@ -231,11 +232,13 @@ def test_hanging_activation_ignores_further_clicks_and_times_out(
         "Sketch", activate=lambda *args: shop_requests.append(args) or may_respond.wait(60)
     )
     dialog = open_dialog(checkout("F", **trial_arguments), product)
+    # Freeze the clock, so that the test decides when the request times out.
     now = [background.monotonic()]
     monkeypatch.setattr(background, "monotonic", lambda: now[0])
 
     dialog.press(ButtonAction.ACTIVATE, "key")
     wait_until(lambda: shop_requests, "the call")
+    # While the shop hangs, these clicks must neither send a request nor change the page.
     dialog.press(ButtonAction.ACTIVATE, "key")
     dialog.press(ButtonAction.USE_SERVER)
     assert wait_for_page(dialog, PageKind.LEASE, "Asking your supplier").is_busy
@@ -382,6 +385,7 @@ def test_empty_trial_file_path_raises_in_checkout_and_dialog(trial_arguments):
 def test_installing_license_file_keeps_license_of_other_computer(
     open_dialog, issue_local_license, local_license, tmp_path
 ):
+    # The license file already has a line for another computer, identified by its signature.
     other_license = local_license.write("F", other_machine=True).read_text()
     other_signature = other_license.partition("SIGN=")[2].split()[0]
     (tmp_path / "mine.lic").write_text(issue_local_license())
@@ -481,6 +485,7 @@ def test_no_reminder_immediately_after_installing_short_license(
 ):
     dialog = open_dialog("F", SKETCH, **local_license.arguments)
     wait_for_page(dialog, PageKind.NO_LICENSE)
+    # Three days is within the default reminder period of seven.
     dialog.press(ButtonAction.PASTE, issue_local_license(expires=days_from_today(3)))
     # A reminder would keep the dialog open, and this wait would time out.
     wait_for_lease(dialog).checkin()
@@ -537,6 +542,7 @@ def test_trial_window_offers_purchase_only_if_server_version_is_too_old(
 def test_license_expiry_while_site_server_is_down_does_not_prompt_to_buy(
     open_dialog, server, local_license, tmp_path
 ):
+    # The site's server is configured, but never started.
     write_site_servername(tmp_path, server.servername)
     local_license.write("F", expires=days_from_today(3))
     dialog = open_dialog(checkout("F", **local_license.arguments), SKETCH)
@@ -664,9 +670,11 @@ def test_unreachable_server_is_not_saved_when_checkout_falls_back_to_trial(
     open_dialog, server, trial_arguments, tmp_path
 ):
     dialog = open_dialog(timeout=0, **trial_arguments)
+    # This server is never started.
     enter_server(dialog, server.servername)
     with wait_for_lease(dialog) as lease:
         assert lease.is_trial
+    # Saving would have created the user's settings directory.
     assert not (tmp_path / "user").exists()
 
 
@@ -757,6 +765,7 @@ def test_window_shows_server_of_shared_seat(open_dialog, server):
 def test_expired_trial_offers_only_server_without_license_file_argument(
     open_dialog, trial_arguments, local_license
 ):
+    """Without ``license_file``, there is nowhere to install a license, so no key is requested."""
     del trial_arguments["license_file"]
     checkout("F", **trial_arguments).checkin()
     local_license.move_clock(days=31)

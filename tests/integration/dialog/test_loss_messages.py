@@ -47,6 +47,7 @@ def test_only_window_text_says_to_close_window_before_saving(cause):
 
 @pytest.mark.parametrize("cause", CAUSES)
 def test_older_catalog_falls_back_to_translated_error_message(install_gettext, cause):
+    """If a catalog has no translation of the window's text, the translated error is shown."""
     # Angle brackets mark a translation. The keys of RELEASED_IDS are too new for this catalog.
     install_gettext(lambda text: text if text in RELEASED_IDS else f"<{text}>")
     error, text = simulate_lease_loss(cause)

@@ -77,6 +77,7 @@ def test_tls_is_preferred_if_server_also_allows_plain_http(open_dialog, server, 
 def test_tls_is_detected_when_reentered_site_server_starts_late(
     open_dialog, server, trusted_tls_flags, tmp_path
 ):
+    """The user enters the site's server while it is down. The retry must detect and save TLS."""
     write_site_servername(tmp_path, server.servername)
     dialog = enter_server(open_dialog(timeout=0.2), server.servername)
     wait_for_page(dialog, PageKind.NO_RESPONSE)
@@ -232,6 +233,7 @@ def test_entering_one_triad_node_suggests_all_three(
     dialog = enter_server(open_dialog(), running_triad.servername.split(",")[node_index])
     page = wait_for_page(dialog, PageKind.SERVER, "three-server cluster")
     assert page.server == running_triad.servername
+    # Nothing is saved in the user's settings until the suggestion is accepted.
     assert not (tmp_path / "user").exists()
 
     dialog.press(page.default, page.server)

@@ -88,7 +88,10 @@ def test_open_dialog_gets_seat_once_working_ini_is_deployed(
 def test_dialog_recovers_from_ini_corrupted_between_two_polls(
     open_dialog, deploy_ini, working_servername, monkeypatch
 ):
-    """The settings monitor sees the same file at both polls, but must still trigger a retry."""
+    """The INI file is corrupt during one checkout, and restored before the monitor next polls.
+
+    The monitor sees the same file at both polls, but must still trigger a retry.
+    """
     # Freeze the monitor's clock, so that it does not poll.
     monkeypatch.setattr(settings_monitor, "monotonic", lambda: 0.0)
     deploy_ini(working_servername)
@@ -101,6 +104,7 @@ def test_dialog_recovers_from_ini_corrupted_between_two_polls(
     wait_for_page(dialog, PageKind.SERVER)
 
     deploy_ini(working_servername)
+    # Let the clock run, so that polling resumes and the server is reached again.
     monkeypatch.setattr(settings_monitor, "monotonic", count(1).__next__)
     wait_for_page(dialog, PageKind.REFUSED)
 
@@ -189,6 +193,7 @@ def test_dialog_stays_queued_after_ini_change_until_new_server_grants(
 def test_deleting_ini_while_queued_does_not_start_trial(
     open_dialog, deploy_ini, server, local_license
 ):
+    # Another user takes the only seat.
     other_checkout_id = new_checkout_id()
     start_signed_server(server, local_license, Feature("F", seats=1)).checkout(other_checkout_id)
     local_license.write_trial("F", shipped=True)
@@ -196,6 +201,7 @@ def test_deleting_ini_while_queued_does_not_start_trial(
     dialog = open_dialog(**local_license.arguments)
     wait_for_page(dialog, PageKind.QUEUED, "number 1 of 1")
 
+    # With no server configured, a new checkout would use the trial. The queued one must not.
     path.unlink()
     wait_for_reload(dialog)
     server.checkin(other_checkout_id)
@@ -219,6 +225,7 @@ def test_denied_checkout_is_not_retried_if_ini_is_rewritten_unchanged(
 def test_revoked_seat_is_reclaimed_on_ini_change_only_after_user_retries(
     open_dialog, deploy_ini, server, working_servername
 ):
+    """A changed INI file must not undo an administrator's revocation until the user retries."""
     deploy_ini(server.start().servername)
     lease = checkout("F", ttl=1)
     dialog = open_dialog(lease)

@@ -146,6 +146,7 @@ def test_slow_checkout_succeeds_if_dialog_cannot_be_loaded(server, slow_checkout
 def test_denial_raises_import_error_if_dialog_cannot_be_loaded(server, monkeypatch):
     # Another user takes the only seat.
     server.start().checkout()
+    # None in sys.modules makes the import fail.
     monkeypatch.setitem(sys.modules, "palclient.dialog.controller.dialog_controller", None)
     with pytest.raises(ImportError):
         acquire(StubView(), servers=server.servername)
@@ -155,6 +156,7 @@ def test_denial_raises_import_error_if_dialog_cannot_be_loaded(server, monkeypat
 def test_expiry_reminder_is_shown_on_first_start_but_not_second(
     acquire_expiring_trial, monkeypatch
 ):
+    # Delay the progress window, so that only a reminder can open the dialog.
     monkeypatch.setattr(startup, "QUIET_S", WAIT_TIMEOUT_S)
     for is_due in (True, False):
         view = StubView(on_page=lambda page: page.state is PageKind.LEASE and ButtonAction.CONTINUE)
@@ -167,7 +169,9 @@ def test_expiry_reminder_is_shown_on_first_start_but_not_second(
 def test_lease_stays_valid_if_reminder_cannot_be_imported(
     acquire_expiring_trial, monkeypatch, module
 ):
+    # Delay the progress window, so that only a reminder can open the dialog.
     monkeypatch.setattr(startup, "QUIET_S", WAIT_TIMEOUT_S)
+    # None in sys.modules makes the import fail.
     monkeypatch.setitem(sys.modules, f"palclient.dialog.{module}", None)
     with acquire_expiring_trial(StubView()) as lease:
         assert lease.valid
@@ -216,7 +220,10 @@ def test_missing_cryptography_package_is_reported_once_on_stderr(
 
 
 def test_signing_extra_is_not_mentioned_if_installed_or_unneeded(monkeypatch, caplog):
+    """The advice to install the "signing" extra applies only if publisher keys need it."""
+    # The keys need cryptography, which is installed.
     acquire(StubView(on_page=cancel_on_error), publisher_keys=[PublisherKey.generate().public])
+    # Now cryptography cannot be imported, but there are no keys.
     monkeypatch.setitem(sys.modules, ED25519_MODULE, None)
     acquire(StubView(on_page=cancel_on_error))
     assert "signing" not in caplog.text

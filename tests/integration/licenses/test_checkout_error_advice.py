@@ -67,6 +67,7 @@ def test_unreachable_error_explains_that_user_ini_overrides_site_server(
 
 
 def test_unreachable_error_omits_site_ini_if_it_sets_same_server(conflicting_ini_files):
+    """If both INI files name the same stopped server, the user's file is not the cause."""
     site_ini, user_ini = conflicting_ini_files
     site_ini.write_text(user_ini.read_text())
     with Client(timeout=0) as client, pytest.raises(NoServerReachable) as raised:
@@ -90,6 +91,7 @@ def test_config_and_doctor_report_site_server_overridden_by_user_ini(
     assert cli.main(["doctor", "--json"]) == 1
     checks = json.loads(capsys.readouterr().out)["checks"]
     first_failure = next(check for check in checks if check["verdict"] == "failure")
+    # "hidden" means that the servers in use are unreachable, and override another setting.
     assert first_failure["reason"] == "hidden"
     assert server.servername in first_failure["found"]
     assert "the user's SERVERNAME line" in first_failure["advice"]

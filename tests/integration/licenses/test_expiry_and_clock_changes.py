@@ -84,6 +84,7 @@ def test_reissued_license_clears_clock_error_after_wrong_year(computer):
     # The second checkout has the wrong year, so the third looks like a clock rollback.
     results = [computer.checkout_at(day) for day in ("2090-01-10", "2091-01-11", "2090-01-11")]
     assert results == ["2090-12-31", "ended", "clock"]
+    # The error advises asking the supplier to reissue the license.
     assert "supplier" in computer.last_error.user_message
     assert "supplier" in computer.last_error.message
 
@@ -149,6 +150,7 @@ def test_unusable_trial_restarts_only_with_new_trial_id(computer, later_uses, ca
 def test_unsigned_trial_id_does_not_restart_trial(computer):
     computer.write_license(trial_days=30)
     computer.checkout_at("2090-01-10")
+    # The user adds a trial ID by hand, which the signature does not cover.
     computer.license_path.write_text(
         computer.license_path.read_text().replace(" HOSTID", " trial_id=2 HOSTID")
     )
@@ -157,6 +159,10 @@ def test_unsigned_trial_id_does_not_restart_trial(computer):
 
 @pytest.mark.parametrize("is_shipped", [False, True])
 def test_extension_installed_during_trial_adds_its_full_duration(computer, is_shipped):
+    """A 14-day extension starts when the 30-day trial expires, not when it is installed.
+
+    ``checkout_at`` returns the expiry date, or the cause of a refusal.
+    """
     computer.write_license(trial_days=30)
     options = (
         {"trial_file": computer.license_path.rename(computer.license_path.with_name("trial.lic"))}
@@ -236,6 +242,7 @@ def test_damaged_line_of_other_feature_does_not_hide_trial_expiry(computer):
 
 
 def test_local_license_fixture_trial_starts_with_clock_in_past(local_license):
+    """After the fixture's clock is moved back, its trial must not count as not yet issued."""
     local_license.move_clock(days=-100)
     local_license.write_trial("CAM")
     with checkout("CAM", **local_license.arguments) as lease:

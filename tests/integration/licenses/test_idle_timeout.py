@@ -50,6 +50,7 @@ def test_idle_timeout_is_suspended_while_any_thread_is_busy(idle_timeout_server)
 
 @pytest.mark.real
 def test_idle_lease_queues_for_seat_when_user_becomes_active(idle_timeout_server):
+    """A lease that lost its seat while idle queues on new activity, ahead of later requests."""
     server = idle_timeout_server
     events = []
     with checkout("CAM", servers=server.servername, on_event=events.append) as lease:

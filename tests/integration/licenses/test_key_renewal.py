@@ -188,6 +188,7 @@ def test_invalid_product_argument_is_named_in_error(invalid_argument):
 
 
 def test_key_is_stored_privately_if_needed_and_renewed_only_if_enabled(harness, list_key_files):
+    # A product that neither renews nor deactivates has no use for the key.
     harness.activate_key(product=harness.make_product(renews=False, deactivate=None))
     assert list_key_files() == []
 
@@ -235,6 +236,7 @@ def test_corrupt_key_file_is_ignored_until_next_activation(harness, list_key_fil
 
 def test_key_file_in_newer_format_is_not_overwritten(harness, list_key_files):
     harness.activate_key()
+    # "palclient_keys" holds the format version, which is currently 1.
     newer_content = json.dumps({"palclient_keys": 2})
     list_key_files()[0].write_text(newer_content)
     harness.advance_days(2)
@@ -245,6 +247,7 @@ def test_key_file_in_newer_format_is_not_overwritten(harness, list_key_files):
 
 def test_stored_key_is_not_renewed_on_another_computer(harness, monkeypatch):
     harness.activate_key()
+    # Let the 30-day license expire, and imitate copying the files to another computer.
     harness.advance_days(40)
     monkeypatch.setattr("palclient.licenses.computer.computer_id", lambda: "0200DEADBEEF")
     with pytest.raises(PalError):
@@ -255,11 +258,13 @@ def test_stored_key_is_not_renewed_on_another_computer(harness, monkeypatch):
 def test_failed_activation_does_not_replace_stored_key(harness):
     harness.activate_key()
     working_handler = harness.shop_handler
+    # The shop returns text that is no license, then a license for another computer.
     for failing_handler in (lambda: "<html>", lambda: harness.issue("G", hostid="0200DEADBEEF")):
         harness.shop_handler = failing_handler
         with pytest.raises(PalError):
             harness.activate_key("WRONG-KEY")
 
+    # The next day's renewal must still send the original key.
     harness.shop_handler = working_handler
     harness.advance_days(1)
     harness.run_app()
@@ -276,10 +281,12 @@ def test_application_renews_all_keys_of_its_product_and_no_others(harness):
     harness.activate_key("MODULE-KEY", "G")
     harness.advance_days(1)
 
+    # Another product, which has no license, must not send these keys to the shop.
     with pytest.raises(PalError):
         harness.start_app("H", harness.make_product("Other"))
     assert harness.shop_requests == []
 
+    # Starting the product itself renews both its main key and its add-on key.
     harness.run_app("F")
     assert [key for key, _ in harness.shop_requests] == [LICENSE_KEY, "MODULE-KEY"]
     assert sorted(harness.installed_lines()) == [
@@ -399,6 +406,7 @@ def test_renewal_updates_grant_only_if_license_terms_change(harness):
     grant = lease.grant
     harness.wait_for_renewals()
 
+    # The first daily renewal returns the same terms, and the second a higher version.
     harness.advance_days(1)
     assert len(harness.shop_requests) == 1
     assert lease.grant == grant
@@ -432,6 +440,7 @@ def test_old_license_line_is_kept_if_renewal_does_not_cover_it(harness, renewal_
 
 def test_renewal_for_another_computer_does_not_replace_license_line(harness):
     harness.activate_key()
+    # The response has a usable line for G, but its line for F has a foreign host ID.
     harness.shop_handler = lambda: (
         harness.issue("G") + harness.issue(hostid="0200DEADBEEF", expires=days_from_today(60))
     )
@@ -571,6 +580,7 @@ def test_failed_renewal_keeps_license_stores_outcome_and_retries_next_day(
 def test_expired_license_contacts_shop_only_on_first_attempt_or_user_retry(harness):
     harness.activate_key()
     working_handler = harness.shop_handler
+    # The shop is unreachable, and the 30-day license expires.
     harness.fail_shop_requests(OSError())
     harness.advance_days(40)
 
@@ -613,6 +623,7 @@ def test_renewal_restores_expired_lease_only_if_reacquire_is_enabled(
     harness.activate_key()
     _, lease = harness.start_app(reacquire=reacquire)
     harness.wait_for_renewals()
+    # The 30-day license expires, and the renewal timer then fetches a new one.
     harness.advance_days(40)
     assert lease.valid == is_restored
     assert harness.installed_lines()[-1] == ("F", days_from_today(30))
@@ -638,7 +649,9 @@ def test_renewal_is_delayed_after_wake_from_sleep(harness, monkeypatch):
 
 
 def test_license_and_renewal_recover_after_future_clock_is_corrected(harness):
+    """One start with the clock 400 days ahead must not lock the user out once it is corrected."""
     harness.activate_key()
+    # The shop has the correct date, so it always returns this license.
     renewed_license = harness.issue(expires=days_from_today(31))
     harness.shop_handler = lambda: renewed_license
 
@@ -656,6 +669,7 @@ def test_license_and_renewal_recover_after_future_clock_is_corrected(harness):
 
 
 def test_last_request_time_in_future_does_not_suppress_renewal(harness):
+    # Activate with the clock ten days ahead, then correct it.
     harness.advance_days(10)
     harness.activate_key()
     harness.advance_days(-10)

@@ -87,7 +87,11 @@ report_imports(palclient.checkout("CAM", timeout=1.2, **arguments))
 @pytest.mark.long
 @pytest.mark.parametrize("error", ["ImportError", "OSError"])
 def test_lease_survives_failed_transport_import_and_later_gets_seat(local_license, tmp_path, error):
-    """Imports fail while the network share with the installation is temporarily unavailable."""
+    """Imports fail while the network share with the installation is temporarily unavailable.
+
+    In the child, a failed refresh must keep the node-locked lease. Once imports work again, the
+    renewal thread must move that expiring lease to the server.
+    """
     local_license.write("CAM")
     program = f"""
 import os, threading, time

@@ -192,6 +192,7 @@ def test_purchased_license_is_preferred_to_longer_trial_in_same_file(local_licen
 
 def test_lease_is_lost_when_license_expires(local_license, monkeypatch):
     local_license.write("CAM", expires=IN_100_DAYS)
+    # The license expires at the end of its last day (UTC). Set the clock 0.3 s before that.
     expires_at = (
         datetime(IN_100_DAYS.year, IN_100_DAYS.month, IN_100_DAYS.day, tzinfo=UTC).timestamp()
         + 86_400
@@ -227,6 +228,7 @@ def test_only_trial_requires_writable_state_directory(local_license):
     local_license.write("CAM", expires=IN_100_DAYS)
     assert checkout_expiry_date(local_license) == IN_100_DAYS
     local_license.write_trial("CAM")
+    # A trial must record its first use, so it is refused.
     assert checkout_refusal(local_license).cause == "state"
 
 

@@ -57,6 +57,7 @@ def test_window_offers_borrowing_beyond_old_expiry_date_after_renewal(
     new_expiry = load_server_license(server, days=400)
 
     page = wait_for_page(open_dialog(lease), PageKind.LEASE, str(new_expiry))
+    # The field lists the dates until which the seat can be borrowed.
     assert str(old_expiry + timedelta(10)) in str(page.field)
     if is_borrowed:
         until = lease.borrow(for_s=10 * 86_400).until

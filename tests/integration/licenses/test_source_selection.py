@@ -114,6 +114,7 @@ def test_purchased_license_in_trial_file_is_ignored(local_license):
     keys = local_license.publisher_keys
     with pytest.raises(ConfigError) as caught:
         checkout("CAM", trial_file=purchased_file, publisher_keys=keys)
+    # "no-line" means that the file has no license for the feature.
     assert caught.value.local_license.cause == "no-line"
 
 
@@ -253,6 +254,7 @@ def test_expiring_trial_switches_to_server_without_interruption(
 @pytest.mark.real
 def test_expired_trial_lease_queues_if_pool_is_full(local_license, one_seat_server):
     local_license.write_trial("CAM", days=1)
+    # Another user takes the only seat.
     assert one_seat_server.checkout(OTHER_CHECKOUT_ID, feature="CAM").status == 201
     events = []
     arguments = local_license.arguments | {
@@ -343,6 +345,8 @@ def test_reclaim_is_postponed_if_trial_just_expired_and_no_server_is_set(local_l
 def test_expired_lease_with_reacquire_never_stays_invalid_until_refresh(local_license):
     local_license.write_trial("CAM", days=1)
     with checkout("CAM", reacquire="never", **local_license.arguments) as lease:
+        # A full license is installed before the trial expires, but the lease must not switch to it
+        # automatically.
         local_license.write("CAM")
         local_license.move_clock(days=2)
         assert not lease.valid
@@ -455,6 +459,7 @@ def test_shared_seat_stays_shared_after_moving_from_trial_to_server(
 
 
 def test_refresh_reloads_tls_and_access_key_from_ini(local_license, tmp_path):
+    """A trial lease moves to a server once the INI file has both its CA file and its access key."""
     import trustme
 
     authority = trustme.CA()
@@ -514,6 +519,7 @@ def test_switch_to_local_license_releases_floating_but_not_borrowed_seat(
 @pytest.mark.real
 def test_refresh_queues_for_full_pool_only_with_wait(local_license, one_seat_server):
     local_license.write_trial("CAM", shipped=True)
+    # Another user takes the only seat, and releases it once this lease queues.
     one_seat_server.checkout(OTHER_CHECKOUT_ID, feature="CAM")
 
     def release_seat_when_queued(event):

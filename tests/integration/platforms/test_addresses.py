@@ -45,9 +45,11 @@ OTHER_ADDRESSES = ["192.0.2.7", "192.0.2.255", "233.252.0.1", "2001:db8::7", "::
 @pytest.mark.skipif(not shutil.which("unshare"), reason="needs unshare")
 @pytest.mark.parametrize("nonlocal_bind", ["0", "1"])
 def test_secondary_address_is_local_but_subnet_neighbor_is_not(nonlocal_bind):
-    """The child prints the addresses that it considers local.
+    """Only an interface's own addresses are local, even if Linux allows binding any address.
 
-    It then checks three INTERNET= host IDs: two for a secondary address, and one for a neighbor.
+    In a private network namespace, the child prints the addresses that it considers local. It then
+    checks three INTERNET= host IDs: two for a secondary address (True), and one for a neighbor in
+    the subnet (False).
     """
     namespace = [
         "unshare",

@@ -62,6 +62,6 @@ def test_journal_is_private_but_user_chosen_directory_is_not(ini, tmp_path, monk
 
 
 def test_signing_key_file_is_private(tmp_path):
-    """Windows ignores mode 0600."""
+    """Other users must not be able to read the key, even on Windows, which ignores mode 0600."""
     write_key(str(tmp_path / "key.pem"), new_key())
     assert is_private(tmp_path / "key.pem")

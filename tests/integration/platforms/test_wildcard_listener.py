@@ -61,6 +61,8 @@ def test_palserver_binds_port_and_warns_if_another_server_shares_it(
 
 @pytest.mark.real
 def test_shared_port_warning_appears_in_log_and_status(tmp_path, monkeypatch):
+    # Make the server process believe that another one listens on its port. The patch applies only
+    # if the server is started with clock_offset_s.
     patch = "import palserver.config.host.machine as m; m.would_shadow_listener = lambda *_: True\n"
     monkeypatch.setattr(servers, "CONTROLLABLE_PALSERVER", patch + servers.CONTROLLABLE_PALSERVER)
     with servers.ServerProcess(tmp_path) as server:

@@ -107,6 +107,7 @@ def test_unreachable_old_servers_get_note_and_redirect_succeeds(
 def test_port_change_without_matching_file_does_not_query_old_servers(
     tmp_path, new_servers, capsys
 ):
+    """If --from matches no file, nothing is redirected, so there is no note on borrowed seats."""
     (tmp_path / "x.ini").write_text("[License]\nSERVERNAME=1@127.0.0.1\n")
     assert (
         cli.main(["redirect", "--port", "2", "--verify", "--from", new_servers, str(tmp_path)]) == 0

@@ -186,6 +186,7 @@ def test_check_exits_with_3_if_files_need_changing(redirect_cli: RedirectCommand
         "1 file: 1 would change, 0 already right, 0 skipped, 0 failed.\n"
     )
 
+    # With nothing to change, the exit code is 0, or 1 if a file is missing.
     assert redirect_cli("--to", OLD_TRIAD, "--check", ".").code == 0
     assert redirect_cli("--to", OLD_TRIAD, "--check", ".", "missing.ini").code == 1
     # A file that failed does not hide one that needs changing.
@@ -319,6 +320,7 @@ def test_only_first_20_failures_are_printed(redirect_cli: RedirectCommandRunner)
 def test_only_first_20_warnings_are_printed_but_report_has_all(
     redirect_cli: RedirectCommandRunner,
 ) -> None:
+    # Each file causes one warning, for its second SERVERNAME line.
     for number in range(30):
         redirect_cli.write_ini(f"{number:02}.ini", "[A]\nSERVERNAME=a\nSERVERNAME=b\n")
     result = redirect_cli("--to", NEW_TRIAD, "--check", ".", "--report", "r.csv")
@@ -426,6 +428,7 @@ def test_from_and_from_host_filters_are_combined(redirect_cli: RedirectCommandRu
 
 
 def test_check_with_from_passes_after_port_change(redirect_cli: RedirectCommandRunner) -> None:
+    """A file whose port is already changed must pass --check, although --from has the old port."""
     result = redirect_cli(
         "--port", "5", "--from", OLD_TRIAD, "--check", redirect_cli.write_ini("f.ini").name
     )
@@ -512,6 +515,7 @@ def test_only_failed_retries_failures_and_can_overwrite_its_report(
     redirect_cli: RedirectCommandRunner,
 ) -> None:
     redirect_cli.write_ini()
+    # The first run fails for late.ini, which does not exist yet.
     assert redirect_cli("--to", NEW_TRIAD, "--report", "r.csv", "x.ini", "late.ini").code == 1
 
     previously_missing = redirect_cli.write_ini("late.ini")
@@ -522,11 +526,13 @@ def test_only_failed_retries_failures_and_can_overwrite_its_report(
         == "1 file: 1 changed, 0 already right, 0 skipped, 0 failed"
     )
     assert previously_missing.read_text() == OLD_INI.replace(OLD_TRIAD, NEW_TRIAD)
+    # The new report lists no failures, which is not an error.
     assert redirect_cli("--to", NEW_TRIAD, "--only-failed", "r.csv").code == 0
 
 
 def test_aborted_run_keeps_previous_report(redirect_cli: RedirectCommandRunner) -> None:
     """The report may be the only list of the files that failed."""
+    # Create a report that lists one failure, a missing file.
     redirect_cli("--to", NEW_TRIAD, "--report", "r.csv", "late.ini")
     before = (redirect_cli.directory / "r.csv").read_bytes()
 

@@ -142,6 +142,7 @@ def test_run_interrupted_by_signal_can_be_undone(
         NEW_TRIAD,
         home=tmp_path,
     )
+    # The script was killed by the signal, or exited with a KeyboardInterrupt traceback.
     assert process.returncode == -signum or "Interrupt" in process.stderr, process.stderr
     assert after_files <= count_redirected(ini_tree)
     assert_undo_restores_all(ini_tree, journal)

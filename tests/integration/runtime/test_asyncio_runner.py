@@ -102,6 +102,7 @@ def test_successful_and_failed_requests_are_logged_at_debug_level(
     async def scenario(transport: DefaultTransport) -> None:
         with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
             await expect_response(transport, make_request(server.port))
+        # The server has stopped, so this request is refused.
         await expect_failure(transport, make_request(server.port))
 
     with caplog.at_level(logging.DEBUG, logger="palclient"):
@@ -349,12 +350,14 @@ def test_other_thread_can_wake_flow_before_and_during_wait() -> None:
 
     async def scenario(transport: DefaultTransport) -> None:
         runner = AsyncioFlowRunner(flow(), transport)
+        # Wake the flow once before it starts, and once while it is in its second wait.
         await asyncio.to_thread(runner.wake)
         task = asyncio.create_task(runner.result())
         await yield_to_loop()
         await yield_to_loop()
         await asyncio.to_thread(runner.wake)
         overdue_s = await task
+        # No leftover wakeup may end the third, timed wait early.
         assert overdue_s >= 0
 
     run_with_leak_check(scenario)
@@ -454,7 +457,7 @@ def test_custom_async_transport_is_cancelled_at_deadline(
     asyncio.run(scenario())
 
 
-def test_custom_async_transport_runs_on_its_loop_and_fails_once_closed() -> None:
+def test_custom_async_transport_runs_on_its_loop_and_fails_after_loop_closes() -> None:
     """Requests from another thread, such as renewals, must be handed to the transport's loop."""
     handler_threads: set[int] = set()
 

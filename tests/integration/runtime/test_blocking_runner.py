@@ -230,7 +230,10 @@ def test_request_proceeds_when_dns_lookup_completes() -> None:
 @pytest.mark.parametrize("waker_class", [ThreadWaker, SocketWaker])
 @pytest.mark.parametrize("has_poll", [True, False])
 def test_waker_notify_unblocks_wait_even_if_called_first(waker_class, has_poll, monkeypatch):
-    """Windows has no ``poll``, and eventlet removes it."""
+    """``notify`` ends a ``wait`` in either order, whether or not ``select.poll`` exists.
+
+    Windows has no ``poll``, and eventlet removes it.
+    """
     if not has_poll:
         monkeypatch.delattr(select, "poll", raising=False)
     waker = waker_class()
@@ -383,7 +386,10 @@ def test_scheduler_accepts_flows_before_start_but_not_after_stop(
 
 
 def test_scheduler_reports_late_wakeup_before_resuming_flows(transport: DefaultTransport) -> None:
-    """Waking over 2 s late means that the machine was suspended. Here the clock jumps an hour."""
+    """After a suspension, ``on_late`` must get the delay before any flow continues.
+
+    Waking over 2 s late means that the machine was suspended. Here the clock jumps an hour.
+    """
     order: list[str] = []
     flow_started = threading.Event()
     slept_s = [0.0]

@@ -195,6 +195,7 @@ def call_with_signal(signal_at, handler, call):
 def test_checkin_in_signal_handler_during_request_waits_for_server(
     client, checkin_log, monkeypatch
 ):
+    # Give the handler ample time to wait for the thread that performs its check-in.
     monkeypatch.setattr("palclient.runtime.reentry.HAND_OFF_S", WAIT_TIMEOUT_S)
     lease = client.checkout("Y")
     call_with_signal(signal_at="Client.usage", handler=lease.checkin, call=client.usage)
@@ -204,9 +205,11 @@ def test_checkin_in_signal_handler_during_request_waits_for_server(
 
 def test_checkin_in_signal_handler_does_not_deadlock_on_lease_table(client):
     lease = client.checkout("Y")
+    # The signal interrupts code that holds the lock which a check-in needs.
     with lease._session.leases.lock:
         call_with_signal(signal_at="Lease.__enter__", handler=lease.checkin, call=lease.__enter__)
         assert lease.state is LeaseState.RETURNED
+    # The second pool is that of Y.
     wait_until(lambda: client.usage()[1].in_use == 0, "the seat is free")
 
 
@@ -249,11 +252,13 @@ def test_close_during_request_submission_releases_seat(client, servername, monke
 
 
 def test_close_in_signal_handler_releases_seats_before_returning(client, monkeypatch):
+    # Give the handler ample time to wait for the thread that performs its check-in.
     monkeypatch.setattr("palclient.runtime.reentry.HAND_OFF_S", WAIT_TIMEOUT_S)
     lease = client.checkout("Y")
 
     def close_and_exit():
         client.close(timeout=WAIT_TIMEOUT_S)
+        # Report the lease's state as it is before the handler returns.
         sys.exit(lease.state.name)
 
     with pytest.raises(SystemExit, match="RETURNED"):
@@ -264,6 +269,7 @@ def test_node_locked_checkin_in_signal_handler_emits_returned_event(client, loca
     local_license.write("CAM")
     events = []
     lease = checkout("CAM", on_event=events.append, **local_license.arguments)
+    # The handler checks in while an unrelated client's request is being submitted.
     call_with_signal(signal_at="RequestExecutor.submit", handler=lease.checkin, call=client.usage)
     wait_until(lambda: Returned(lease_id=lease.id, confirmed=True) in events, "the Returned event")
 

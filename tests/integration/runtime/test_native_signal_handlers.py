@@ -143,6 +143,7 @@ def test_unknown_handler_is_left_alone_when_curses_is_imported(server, tmp_path)
 
 
 def test_faulthandler_registered_afterwards_chains_to_seat_release(server):
+    """On SIGTERM, faulthandler prints a traceback, then palclient's handler releases the seat."""
     wait = "faulthandler.register(signal.SIGTERM, chain=True); wait_in_python()"
     with start_application(server, "", wait) as child:
         assert stop_with_signal(child, signal.SIGTERM) == -signal.SIGTERM

@@ -90,6 +90,7 @@ def test_forked_child_does_not_inherit_lease_and_can_check_out(triad: FakeTriad)
     ) as application:
         child_lease_id = application.wait_for_line("child holds").split()[-1]
         holders = triad.usage()["features"][0]["holders"]
+        # The server lists the child's own seat besides the parent's, under separate PIDs.
         assert {holder["id"] for holder in holders} > {child_lease_id}
         assert len({holder["holder"]["pid"] for holder in holders}) == 2
 
@@ -586,6 +587,7 @@ def test_application_that_catches_double_ctrl_c_keeps_its_seat(triad: FakeTriad)
     palclient must not conclude that the application is stuck, and terminate it.
     """
     with PythonProcess(DOUBLE_CTRL_C_PROGRAM, triad.servername) as application:
+        # The program sends itself both signals, catches the interrupt, and prints its lease state.
         application.wait_for_line("held")
         assert application.wait_for_exit() == 0
         assert application.stderr == ""

@@ -94,6 +94,8 @@ def test_checkouts_queued_for_worker_all_raise_no_quorum():
 
     with FakeTriad(features={"X": 1}) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
+        # Without a quorum, each checkout sends a long poll, a request that waits for a master.
+        # There are four times as many checkouts as workers for them.
         for node in triad.nodes[:2]:
             node.kill()
         wait_until(lambda: triad.tertiary.state == "no_quorum", "the last node names no master")
@@ -149,6 +151,8 @@ assert not Client(sys.argv[1]).status().nodes[0].reachable
 @needs_posix("SIGPIPE")
 def test_broken_connection_does_not_kill_process_with_sigpipe():
     """The Python executable ignores SIGPIPE, but applications that embed Python may not."""
+    # The child restores SIGPIPE's default action, and sends a request on a socket that it has shut
+    # down.
     with (
         faulty_servers.StubServer(faulty_servers.responds_ok) as server,
         PythonProcess(BROKEN_PIPE_PROGRAM, f"{server.port}@127.0.0.1") as child,

@@ -82,6 +82,7 @@ def test_renewal_and_checkin_import_no_modules() -> None:
         faulty_servers.StubServer(StubMaster(ttl_s=b"0.9")) as server,
         PythonProcess(PRINT_LATE_IMPORTS_PROGRAM, f"{server.port}@127.0.0.1") as child,
     ):
+        # The child prints the modules that it imported after its checkout.
         assert child.wait_for_line("") == "[]"
         assert child.wait_for_exit() == 0
         assert child.stderr == ""

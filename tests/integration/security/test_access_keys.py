@@ -99,6 +99,7 @@ def test_key_precedence_is_argument_then_environment_then_ini(server, tmp_path, 
 
 
 def test_key_in_another_ini_section_is_not_sent(server, tmp_path):
+    """Only a key in the same section as SERVERNAME applies. This one causes a warning."""
     ini = write_ini(tmp_path, server, f"\n[Other]\nLICENSE_ACCESS_KEY={VALID_KEY}")
     with Client(ini=ini) as client:
         with pytest.raises(CheckoutDenied, match="needs an access key"):

@@ -289,6 +289,10 @@ LICENSE_WITHOUT_X = make_license(feature="Y permanent 5")
     ['{"ttl_s":900}', '{"ttl_s":0}', f"{{{problem_fields('lease-unknown', 404)}}}"],
 )
 def test_server_unlicensed_for_feature_cannot_extend_or_end_lease(renewal_result: str) -> None:
+    """Renewal results are ignored while the server's signed license does not cover the feature.
+
+    ``renewal_result`` would extend the lease, expire it, or report it as unknown.
+    """
     master = SigningStubMaster()
     with verifying_client(master) as client, client.checkout("X") as lease:
         original_expiry = lease._record.valid_until
@@ -331,6 +335,7 @@ def test_batch_renewal_extends_only_licensed_features() -> None:
 
 
 def test_server_unlicensed_for_feature_cannot_change_client_state() -> None:
+    """Once a server's signed license no longer has X, the client must not act on its responses."""
     master = SigningStubMaster()
     with verifying_client(master) as client:
         lease = client.checkout("X")

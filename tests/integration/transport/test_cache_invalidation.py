@@ -157,10 +157,12 @@ def test_response_from_wrong_service_triggers_new_dns_lookup(
 
 
 def test_connection_discarded_while_in_use_does_not_return_to_pool(exit_stack):
+    """A response proves to be from the wrong service after another request took its connection."""
     server = exit_stack.enter_context(faulty_servers.StubServer(faulty_servers.responds_ok))
     transport = make_transport(exit_stack)
     response = expect_response(transport, make_request(server.port))
     key = ("127.0.0.1", server.port)
+    # Act as that other request.
     connection = transport.connections.acquire_idle(key, monotonic())
 
     response.discard_connection()
@@ -218,7 +220,11 @@ def test_only_renewals_reuse_connection_idle_for_over_30_s(
 def test_error_status_triggers_dns_check_that_finds_moved_server(
     exit_stack, dns, clock, status, later_statuses
 ):
-    """The old server always responds with ``status``, and the new one with 200."""
+    """An error status makes the client check DNS, at most once per interval, and follow a move.
+
+    The old server always responds with ``status``, and the new one with 200. A 4xx request is
+    retried at the new address immediately. A 5xx one is not, because it may have taken effect.
+    """
     old_server, new_server = start_old_and_new_server(
         exit_stack, build_response(b"%d -" % status, "{}")
     )
@@ -355,6 +361,7 @@ def tls_server(exit_stack):
 def test_new_transport_rereads_ca_file(exit_stack, tls_server, tmp_path):
     port, authority = tls_server
     path = str(tmp_path / "ca.pem")
+    # The file first has an unrelated CA, and then the server's.
     trustme.CA().cert_pem.write_to_path(path)
     first_transport = make_transport(exit_stack, trust=tls.TlsTrustStore(path))
     assert expect_failure(first_transport, make_request(port)).kind is FailureKind.NOT_TRUSTED

@@ -161,6 +161,10 @@ def test_unreachable_master_leads_to_long_poll_at_secondary(start_servers, maste
 
 
 def test_master_of_another_cluster_is_ignored(start_servers):
+    """The name resolves to a standby of one cluster, and to the master of a different one.
+
+    The client contacts that master, but must not accept it.
+    """
     servername, servers = start_servers(
         {ADDRESS_1: standby("tertiary", cluster="other"), ADDRESS_2: MASTER}
     )

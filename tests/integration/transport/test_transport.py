@@ -306,6 +306,7 @@ def test_idle_pool_is_bounded_and_reuses_most_recent_connection(transport):
         assert count_open_connections(transport) == MAX_IDLE_PER_NODE
 
         reused = pool.acquire_idle(key, now)
+        # The last three were closed because the pool was full, so this is its newest entry.
         assert reused is connections[MAX_IDLE_PER_NODE - 1]
         transport.connections.close(reused)
 
@@ -414,6 +415,7 @@ def test_response_received_while_idle_is_not_used_for_next_request(
         expect_response(transport, make_request(server.port))
         [idle_connection] = transport.connections._all
         is_idle.set()
+        # Wait until the unsolicited response has reached the idle socket.
         select.select([idle_connection.sock], [], [], LONG_TIMEOUT_S)
         assert expect_response(transport, make_request(server.port)).body == b'{"good":true}'
         assert len(server.connections) == 2
@@ -579,6 +581,8 @@ def test_unknown_host_failure_includes_resolver_message() -> None:
 
 
 def test_unexpected_resolver_exception_is_reported_and_fails_request() -> None:
+    """A bug in the resolver reaches ``threading.excepthook``, and the request still finishes."""
+
     def buggy_resolver(_host: str, _flags: int) -> tuple[Address, ...]:
         raise ZeroDivisionError
 
@@ -685,6 +689,7 @@ def test_hanging_lookup_of_one_address_family_does_not_block_other() -> None:
         transport = DefaultTransport(resolve=resolve)
         with faulty_servers.StubServer(faulty_servers.responds_ok) as server:
             expect_response(transport, make_request(server.port, host="lic1.example"))
+            # The request succeeded while the other lookup was still hanging.
             assert transport.resolver._running["lic1.example"].running == 1
         unblock.set()
         transport.close()
