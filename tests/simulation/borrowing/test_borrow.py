@@ -90,11 +90,15 @@ def test_client_borrow_converts_lease_only_if_seat_count_matches(
 
 
 def test_lease_is_invalid_while_undoing_borrow_frees_its_seat(borrower, caplog):
-    """An old server cannot convert a seat, so the client returns it and checks out again."""
+    """A lease must never be valid while the server counts no seat for it.
+
+    To undo a timed-out borrow on an old server, the client returns the seat and checks out again.
+    """
     lease = borrower.checkout()
     usage_and_validity = set()
     borrower.fail_with_fault("drop-responses", lease.borrow, for_s=HOUR_S)
     borrower.disable_seat_replacement()
+    # Record the server's seats in use and the lease's validity after each request.
     borrower.simulation.after_request = lambda: usage_and_validity.add(
         (borrower.server.seats_in_use(), lease.valid)
     )
@@ -137,6 +141,7 @@ def test_client_borrow_skips_lost_and_online_only_leases(make_borrower):
     borrower = make_borrower(seats=3)
     client = borrower.start_client()
     lost_lease = borrower.simulation.track_lease(client.checkout("F", reacquire="never"))
+    # The first lease expires while the computer sleeps.
     borrower.simulation.advance(1)
     borrower.simulation.suspend_clients(3 * TTL_S)
     online_lease = borrower.simulation.track_lease(client.checkout("F", offline="never"))
@@ -221,6 +226,7 @@ def test_borrowed_seat_is_returned_if_it_cannot_be_saved(borrower):
 
 
 def test_unconfirmed_borrow_is_listed_and_can_be_returned(borrower):
+    """The server lends a seat, but its response is lost. The user must still be able to free it."""
     borrower.fail_with_fault(
         "drop-responses", borrower.start_client().borrow, feature="F", for_s=HOUR_S
     )

@@ -16,6 +16,8 @@ def set_clock_back(borrower, monkeypatch, by_s):
 
 
 def test_expired_shared_seat_is_returned_when_network_recovers(make_borrower):
+    """Two processes share a borrowed seat that expires offline. Both must soon regain a seat."""
+    # Checkouts with the same user and host share a seat.
     borrower = make_borrower(dup_group="UH")
     first_lease = borrower.checkout()
     first_lease.borrow(for_s=100)
@@ -34,6 +36,7 @@ def test_expired_shared_seat_is_returned_when_network_recovers(make_borrower):
 
 
 def test_lease_switches_to_next_borrowed_seat_at_expiry_and_locks_it(make_borrower):
+    """Offline, a lease moves from its expired seat to a spare one, which others then cannot use."""
     borrower = make_borrower(seats=2)
     lease = borrower.checkout()
     lease.borrow(for_s=100)
@@ -144,6 +147,7 @@ def test_clock_rollback_does_not_revive_expired_borrowed_seat(make_borrower, mon
     lease = borrower.checkout_and_borrow()
     borrower.set_network_fault("offline")
     set_clock_back(borrower, monkeypatch, by_s=600)
+    # The one-hour seat expires, although the wall clock shows ten minutes left.
     borrower.simulation.suspend_clients(HOUR_S + 1)
     assert not lease.valid
 
@@ -156,7 +160,10 @@ def test_clock_rollback_does_not_revive_expired_borrowed_seat(make_borrower, mon
 def test_borrowed_seat_is_refused_if_clock_is_earlier_than_last_use(
     borrower, monkeypatch, is_checked_in
 ):
-    """The last use, either a checkout or a check-in, is two hours after borrowing."""
+    """A seat is last used two hours after borrowing, and the clock is then set back 90 minutes.
+
+    The next checkout must detect that, whether the last use was a checkout or a check-in.
+    """
     borrower.start_client().borrow("F", for_s=9 * HOUR_S)
     borrower.set_network_fault("offline")
     borrower.simulation.suspend_clients(0 if is_checked_in else 2 * HOUR_S)

@@ -26,6 +26,7 @@ def test_successive_processes_extend_same_borrowed_seat(make_borrower, offline):
 
 
 def test_lease_borrow_does_not_extend_unused_borrow_of_more_seats(make_borrower):
+    """A one-seat lease must borrow its own seat, and leave an earlier two-seat borrow unchanged."""
     borrower = make_borrower(seats=3)
     borrower.start_client().borrow("F", for_s=HOUR_S, count=2)
     borrower.checkout().borrow(for_s=2 * HOUR_S)
@@ -95,11 +96,14 @@ def test_extension_succeeds_without_metadata_file(borrower):
 
 
 def test_lease_borrow_extends_and_takes_over_unused_borrowed_seat(make_borrower, events):
+    """A seat is already borrowed, but unused. ``Lease.borrow`` must use it, not borrow a second."""
     borrower = make_borrower(seats=2)
     borrower.start_client().borrow("F", for_s=HOUR_S, version="1.0")
     seat = borrower.checkout().borrow(for_s=2 * HOUR_S)
+    # The version identifies the earlier seat.
     assert seat.version == "1.0"
     assert sum(isinstance(event, Reacquired) for event in events) == 1
+    # The lease now uses that seat, so another process cannot return it.
     assert config_error_reason(borrower.start_client().return_borrowed, "F") == "loan-in-use"
 
 
@@ -143,10 +147,12 @@ def test_extension_sends_one_request_and_keeps_seat_locked(borrower, monkeypatch
     lease.borrow(for_s=2 * HOUR_S)
     borrower.simulation.advance(1)
     assert [method for _, method in requests] == ["PUT"]
+    # The lease still holds its lock on the seat's file.
     assert not next(files.iter_stored_seats()).lock_exclusive()
 
 
 def test_offline_extension_is_not_left_pending(borrower):
+    """An extension that reached no server must not be stored for a later retry."""
     lease = borrower.checkout_and_borrow()
     lease.borrow(for_s=2 * HOUR_S)
     borrower.fail_with_fault("offline", lease.borrow, for_s=3 * HOUR_S)

@@ -80,6 +80,7 @@ def test_borrowed_seat_can_be_used_and_shared_on_full_disk(make_borrower):
 
 def test_seat_bound_to_mac_address_by_release_0_1_0_is_usable(borrower, monkeypatch):
     monkeypatch.setattr(files, "_read_address", lambda: "0123456789ab")
+    # Without a machine ID, the seat is bound to the MAC address, as in release 0.1.0.
     with patch.object(files, "read_machine_id", return_value=""):
         borrower.start_client().borrow("F", for_s=HOUR_S)
     with patch.object(files, "read_machine_id", return_value="an id"):
@@ -104,6 +105,7 @@ def test_oversized_borrowed_seat_file_is_rejected(borrower, monkeypatch, excess_
 def test_borrowed_seat_is_usable_if_lock_file_cannot_be_opened(make_borrower):
     borrower = make_borrower(dup_group="UH")
     lock_path = Path(borrower.start_client().borrow("F", for_s=HOUR_S).path).with_suffix(".lock")
+    # A directory in its place makes opening the lock file fail.
     lock_path.unlink()
     lock_path.mkdir()
     assert borrower.checkout().is_borrowed

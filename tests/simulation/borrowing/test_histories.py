@@ -150,12 +150,14 @@ def test_random_faults_never_duplicate_or_leak_seats(seed, tmp_path, monkeypatch
 
     Set ``PALCLIENT_SEEDS=100`` to run more histories.
     """
+    # For every third seed, processes with the same user and host ("UH") share a seat.
     with open_scenario(
         seed, tmp_path, monkeypatch.setattr, "UH" if seed % 3 == 2 else ""
     ) as scenario:
         for _ in range(70):
             scenario.run_random_step(STEP_WEIGHTS)
         scenario.check_no_seat_leaked()
+    # A history without a successful checkout would pass every check.
     assert scenario.success_counts["start"]
 
 

@@ -69,6 +69,7 @@ def test_two_borrowed_seats_satisfy_checkout_of_one(make_borrower):
     lease = borrower.checkout()
     assert lease.is_borrowed
 
+    # Returning both seats leaves the lease with one regular seat.
     lease.return_borrowed()
     assert lease.valid is True
     assert borrower.used_and_borrowed_counts() == (1, 0)

@@ -13,6 +13,7 @@ from tests.support.simulated.borrowing import HOUR_S, config_error_reason
 
 @pytest.mark.parametrize("next_call", ["borrow", "checkout"])
 def test_next_process_returns_seat_of_unconfirmed_borrow(borrower, next_call):
+    """The only seat is lent, but the response is lost. The next process must free it for itself."""
     error = borrower.fail_with_fault(
         "drop-responses", borrower.start_client().borrow, feature="F", for_s=HOUR_S
     )
@@ -82,6 +83,7 @@ def test_next_checkout_reconciles_operation_of_killed_process(
 def test_online_checkout_discards_borrowed_seat_removed_by_administrator(
     make_borrower, is_extending
 ):
+    """Once the client has been online, a seat that the server removed must not work offline."""
     borrower = make_borrower(seats=2)
     lease = borrower.checkout_and_borrow()
     if is_extending:
@@ -91,6 +93,7 @@ def test_online_checkout_discards_borrowed_seat_removed_by_administrator(
     borrower.server.run(
         borrower.server.admin.remove(feature="F", user="ann", host=None, force=True)
     )
+    # This online checkout lets the client notice the removal.
     borrower.checkout().checkin()
     borrower.set_network_fault("offline")
 
@@ -108,6 +111,10 @@ def test_online_checkout_keeps_borrowed_seat_known_to_server(make_borrower):
 
 @pytest.mark.parametrize("fault, period_s", [("offline", HOUR_S), ("drop-responses", 2 * HOUR_S)])
 def test_late_reconciliation_of_extension_adds_no_borrow_time(borrower, fault, period_s):
+    """A process dies while extending a one-hour seat to two. The next starts ten minutes later.
+
+    The seat must expire ``period_s`` after the original request, not after that later start.
+    """
     borrower.kill_during_fault(fault, borrower.checkout_and_borrow().borrow, for_s=2 * HOUR_S)
     # The kill and the network's recovery took 21.5 s.
     requested_at = borrower.simulation.now - 21.5
@@ -126,6 +133,7 @@ def test_unsent_extension_does_not_revive_expired_seat(borrower):
 
 
 def test_return_frees_seat_that_killed_process_was_extending(make_borrower):
+    """Two processes share a borrowed seat, and one dies extending it. The other returns it."""
     borrower = make_borrower(seats=2, dup_group="UH")
     lease = borrower.checkout_and_borrow()
     first_process = borrower.simulation.current_process
@@ -141,7 +149,10 @@ def test_return_frees_seat_that_killed_process_was_extending(make_borrower):
 
 
 def test_unconfirmed_extension_is_recovered_after_original_expiry(borrower):
-    """The server extends a seat from one hour to three, but the process is killed first."""
+    """The server extends a seat from one hour to three, but the process dies before it finds out.
+
+    Two hours later, a new process must still get the remaining hour.
+    """
     borrower.kill_during_fault(
         "drop-responses", borrower.checkout_and_borrow().borrow, for_s=3 * HOUR_S
     )
@@ -179,6 +190,7 @@ def test_interrupted_extension_leaves_one_borrowed_seat_on_old_server(make_borro
 
 @pytest.mark.parametrize("operation", ["extend", "return"])
 def test_checkout_does_not_finish_other_users_interrupted_operation(make_borrower, operation):
+    """A process dies while extending or returning a seat. Other users must not touch its files."""
     borrower = make_borrower(seats=2)
     lease = borrower.checkout_and_borrow()
     if operation == "extend":

@@ -66,18 +66,21 @@ def test_seat_stays_borrowed_if_return_reaches_no_server(borrower, starts_offlin
     assert lease.valid is True
     assert lease.is_borrowed is True
     assert borrower.used_and_borrowed_counts() == (1, 1)
+    # Another process sees a usable seat, which the lease still has locked.
     assert [seat.problem for seat in borrower.start_client().borrowed()] == [""]
     assert config_error_reason(borrower.start_client().return_borrowed, "F") == "loan-in-use"
 
 
 @pytest.mark.parametrize("fault", ["drop-responses", "delay-requests"])
 def test_unconfirmed_return_limits_lease_to_one_ttl_and_is_retried(borrower, fault):
+    """The server may have received the timed-out return, so the borrow period no longer applies."""
     lease = borrower.checkout_and_borrow()
     error = borrower.fail_with_fault(fault, lease.return_borrowed)
     assert "retried in the background" in error.advice
     assert 0 < lease.expires_in() < TTL_S
     assert "return is not confirmed" in borrower.start_client().borrowed()[0].problem
 
+    # The network recovers after 20 s, and the retry leaves the lease with a regular seat.
     borrower.simulation.advance(2 * TTL_S)
     assert lease.valid is True
     assert lease.is_borrowed is False
@@ -105,6 +108,7 @@ def test_offline_return_succeeds_only_after_seat_expires(borrower):
 
 
 def test_returning_all_borrowed_seats_keeps_seats_of_open_leases(make_borrower):
+    """Open leases use two of four borrowed seats. They must continue on regular seats."""
     borrower = make_borrower(seats=4)
     client = borrower.start_client()
     for _ in range(4):
@@ -160,8 +164,10 @@ def test_failed_return_disables_seat_only_if_server_may_have_received_it(borrowe
 
 
 def test_borrowed_seat_is_unusable_after_process_is_killed_during_return(borrower):
+    """The server has freed the seat, so its leftover file must not license anything."""
     borrower.start_client().borrow("F", for_s=HOUR_S)
     borrower.set_network_fault("drop-responses", seconds=5)
+    # The fault above is already active, so this call starts none.
     borrower.kill_during_fault("", borrower.start_client().return_borrowed, feature="F")
     assert borrower.used_and_borrowed_counts() == (0, 0)
     assert borrower.start_client().borrowed()[0].problem

@@ -115,6 +115,7 @@ def test_lease_reclaims_seat_after_sleep_instead_of_starting_trial(scenario):
 def test_idle_timeout_starts_when_lease_switches_from_trial_to_seat(scenario):
     simulation = scenario.simulation
     lease = checkout_expiring_trial(scenario)
+    # The trial expires after 30 s. The long inactivity before that must not cost the new seat.
     simulation.advance(31)
     assert lease.valid is True
     assert lease.is_local is False
@@ -139,6 +140,7 @@ def test_checkin_cancels_queued_request_of_expired_trial(scenario):
 
     lease.checkin()
     simulation.advance(1)
+    # The whole pool is granted (201) only if the lease has left the queue.
     server.checkin("other-user")
     assert server.checkout("third-user", count=SEATS) == 201
 
@@ -229,7 +231,11 @@ def test_borrowed_seat_lasts_until_expiry_if_it_cannot_be_replaced(
 
 @pytest.mark.parametrize("extend_at_s", [100, 290.001])
 def test_lease_keeps_borrowed_seat_that_other_process_extends(share_borrowed_seat, extend_at_s):
-    """The seat is borrowed for 300 s, and the first lease starts to replace it after 290 s."""
+    """Two processes share a 300-second borrowed seat, and the second extends it.
+
+    The first must adopt the new expiry without a gap, even if it has begun to switch to a regular
+    seat, which it does after 290 s.
+    """
     simulation, [first_lease, second_lease] = share_borrowed_seat(2, seats=2)
 
     # A request takes 2 ms to reach the server.

@@ -52,15 +52,18 @@ def test_client_switches_to_new_cluster_behind_one_of_three_hostnames(
 
 
 def test_other_cluster_is_ignored_while_current_cluster_responds(scenario):
-    """Of three host names, one resolves to the client's server, and one to a different cluster."""
+    """One of three host names moves to another cluster. Even a denial must not cause a switch."""
+    # Give the old server three host names, and connect to it.
     scenario.admin.rename_server()
     hostnames = scenario.admin.hostnames
     ini_text = scenario.admin.ini_path.read_text()
     lease = scenario.checkout()
+    # Start a new server, but restore the INI file. Point the second name to it, and drop the third.
     new_server = scenario.admin.redirect_to_new_server(TWO_SEATS)
     scenario.admin.write_ini(ini_text)
     scenario.simulation.servers_by_host[hostnames[1]] = new_server
     del scenario.simulation.servers_by_host[hostnames[2]]
+    # Let the client see both clusters, then fill the old server's pool.
     scenario.client.status()
     scenario.old_server.checkout("other-user", for_s=3600)
 
@@ -73,13 +76,16 @@ def test_other_cluster_is_ignored_while_current_cluster_responds(scenario):
 
 def test_lost_lease_waits_for_free_seat_on_replacement_cluster(scenario, caplog):
     """The INI file is unchanged, but one of its host names now resolves to a full new server."""
+    # Give the old server three host names, and connect to it.
     scenario.admin.rename_server()
     hostnames = scenario.admin.hostnames
     ini_text = scenario.admin.ini_path.read_text()
     lease = scenario.checkout()
+    # Replace it with a server whose only seat another client takes.
     new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
     scenario.old_server.is_down = True
     competing_lease = scenario.checkout(Client(**scenario.admin.client_options))
+    # Point one old name to the new server, and restore the INI file.
     scenario.simulation.servers_by_host[hostnames[1]] = new_server
     scenario.admin.write_ini(ini_text)
     scenario.simulation.advance(2 * TTL_S)

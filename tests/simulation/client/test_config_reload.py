@@ -52,6 +52,7 @@ def test_reload_uses_original_environment_and_working_directory(scenario, monkey
     lease = scenario.checkout(
         Client(publisher_keys=scenario.admin.client_options["publisher_keys"])
     )
+    # With either of these changes, a reload would miss the server's new names in site.ini.
     monkeypatch.chdir(tmp_path / "state")
     monkeypatch.setenv("PALCLIENT_SERVERNAME", "1@elsewhere.invalid")
     scenario.admin.rename_server()
@@ -136,6 +137,7 @@ def test_fallback_ini_takes_effect_10_seconds_after_active_ini_is_removed(
 
 
 def test_running_client_keeps_servers_when_servername_is_emptied(scenario, monkeypatch):
+    """Emptying first.ini must not move a running lease to the server in the fallback, site.ini."""
     monkeypatch.setattr(
         "palclient.environment.find_application_directory", lambda: str(scenario.directory)
     )
@@ -144,8 +146,10 @@ def test_running_client_keeps_servers_when_servername_is_emptied(scenario, monke
     publisher_keys = scenario.admin.client_options["publisher_keys"]
     client = Client(ini_names=("first.ini", "site.ini"), publisher_keys=publisher_keys)
     lease = scenario.checkout(client)
+    # Only site.ini points to the new server.
     site_servers = scenario.admin.redirect_to_new_server(ONE_SEAT)
     first_ini.write_text("[License]\nSERVERNAME=\n")
+    # Failed renewals make the client reload its settings.
     scenario.old_server.is_down = True
     scenario.simulation.advance(100)
     assert site_servers.seats_in_use() == 0
@@ -166,10 +170,12 @@ def test_emptied_servername_affects_new_checkout_but_not_existing_lease(scenario
     publisher_keys = scenario.admin.client_options["publisher_keys"]
     arguments = {"ini_names": ("first.ini", "site.ini"), "publisher_keys": publisher_keys}
     older_lease = scenario.checkout(palclient, **arguments)
+    # Only site.ini points to the new server.
     site_servers = scenario.admin.redirect_to_new_server(TWO_SEATS)
     first_ini.write_text("[License]\nSERVERNAME=\n")
     with scenario.checkout(palclient, **arguments):
         assert site_servers.seats_in_use() == 1
+    # The older lease stays away from that server even in an outage.
     scenario.old_server.is_down = True
     scenario.simulation.advance(100)
     assert site_servers.seats_in_use() == 0
@@ -183,7 +189,7 @@ def test_emptied_servername_affects_new_checkout_but_not_existing_lease(scenario
 
 @pytest.mark.parametrize("missing_s", [0, 9, 11])
 def test_deleted_site_file_stays_in_effect_for_10_seconds(scenario, monkeypatch, missing_s):
-    """The user's INI file has the new access key, but the site file's outdated key overrides it."""
+    """A site file's old access key overrides the user's new one until 10 s after its deletion."""
     site_dir = scenario.directory / "site"
     site_dir.mkdir()
     config_dirs = ((SITE_DIRECTORY, str(site_dir)),)
@@ -196,6 +202,7 @@ def test_deleted_site_file_stays_in_effect_for_10_seconds(scenario, monkeypatch,
     # Rotate the access key.
     scenario.admin.secure_server(has_tls=False)
     scenario.admin.write_ini(scenario.admin.ini_path.read_text() + "LICENSE_SITE_SETTINGS=yes\n")
+    # Delete the site file. The directory's modification time tells the client when that happened.
     site_ini.unlink()
     os.utime(site_dir, (0, scenario.simulation.wall_s))
     scenario.simulation.advance(missing_s)
@@ -212,6 +219,7 @@ def test_hanging_ini_read_uses_one_thread_and_does_not_block_renewals(scenario, 
 
     # Reader threads are recorded, but never run.
     monkeypatch.setattr(config_loader, "start_thread", lambda *args: threads.append(args))
+    # Failed renewals make the client reload the file.
     scenario.old_server.is_down = True
     scenario.simulation.advance(TTL_S * 0.75)
     scenario.old_server.is_down = False
@@ -241,9 +249,12 @@ def test_connection_error_mentions_ini_file_that_became_invalid(scenario):
 
 
 def test_slow_ini_reload_counts_toward_checkout_timeout(scenario, monkeypatch):
+    """Time spent reloading the INI file must not extend the caller's four-second timeout."""
+    # Connect the client, and fill the old server's two seats.
     scenario.checkout().checkin()
     scenario.old_server.checkout("other-user", for_s=3600)
     scenario.checkout()
+    # The new server is down, so the checkout keeps trying it until the timeout.
     scenario.admin.redirect_to_new_server(ONE_SEAT).is_down = True
 
     # The pool is full, so the checkout is denied and reloads the file, which takes 3 s.

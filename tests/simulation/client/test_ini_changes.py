@@ -41,10 +41,12 @@ def replace_with_timestamps(path, content, stat):
 def test_checkout_notices_ini_restored_with_old_mtime(scenario):
     lease = top_level_checkout(scenario)
     backup = (scenario.admin.ini_path.read_bytes(), scenario.admin.ini_path.stat())
+    # Redirect the clients, and let the lease move to the new server.
     new_server = scenario.admin.redirect_to_new_server(TWO_SEATS)
     scenario.old_server.is_down = True
     assert scenario.stays_valid_over_time(lease)
 
+    # After the restore, a new checkout goes to the old server. The first lease stays.
     scenario.old_server.is_down = False
     replace_with_timestamps(scenario.admin.ini_path, *backup)
     top_level_checkout(scenario)
@@ -142,6 +144,7 @@ def test_slow_ini_read_counts_toward_timeout(scenario, monkeypatch, call):
 
 
 def test_checkout_follows_redirect_instead_of_queuing_on_full_old_server(scenario):
+    # Fill the pool. Each checkout below then fills its new server for the next round.
     scenario.checkout(count=2)
     for _ in range(2):
         new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
@@ -153,6 +156,7 @@ def test_checkout_follows_redirect_instead_of_queuing_on_full_old_server(scenari
 
 
 def test_checkout_queued_on_new_server_takes_no_seat_on_old_server(scenario):
+    # Both servers are full. The old one's seats come free after one second.
     blocking_lease = scenario.checkout(count=2)
     scenario.admin.redirect_to_new_server(ONE_SEAT).checkout("other-user", for_s=3600)
     scenario.call_later(1, lambda: blocking_lease._session.checkin_later(blocking_lease.id))
@@ -188,8 +192,10 @@ def test_each_deletion_of_user_ini_gets_grace_period_and_warning(scenario, caplo
     content = scenario.admin.ini_path.read_bytes()
     site_server = scenario.admin.redirect_to_new_server(TWO_SEATS)
     client = Client()
+    # The site file names the new server, and the user's file overrides it with the old one.
     write_ini_file(scenario.directory / "site", scenario.admin.ini_path.read_bytes())
     write_ini_file(scenario.directory / "user", content)
+    # Fill the pool, so that each further checkout is denied and reloads the settings.
     scenario.checkout(client, count=2)
     for _ in range(2):
         user_ini.unlink()
@@ -234,6 +240,7 @@ def test_each_attempt_to_disable_tls_logs_warning(scenario, caplog):
     scenario.admin.secure_server()
     scenario.checkout()
     ini_with_tls = scenario.admin.ini_path.read_text()
+    # Remove TLS from the INI file, then restore it. The outage makes the client reload the file.
     for _ in range(2):
         scenario.admin.write_ini(ini_with_tls.replace("TLS=yes", ""))
         scenario.old_server.is_down = True

@@ -14,6 +14,7 @@ pytestmark = pytest.mark.usefixtures("isolated_default_clients")
 
 @pytest.mark.parametrize("is_same_server", [True, False])
 def test_feature_missing_after_redirect_does_not_affect_other_lease(scenario, is_same_server):
+    """The INI file now names a server that has feature F, but not add-on M. Only M may be lost."""
     replace_license(scenario, scenario.old_server, Feature("M", seats=1), Feature("F", seats=1))
     add_on_lease = scenario.simulation.track_lease(scenario.client.checkout("M"))
     scenario.simulation.advance(5)
@@ -79,7 +80,8 @@ def test_trial_lease_takes_seat_within_one_minute_of_availability(scenario, caus
 
 
 def test_lost_lease_of_removed_feature_holds_no_seat(scenario):
-    """The feature is removed from the license while only one of three host names resolves."""
+    """The lease's feature is removed from the license. Its retries must not leak a checkout."""
+    # Give the server three host names, of which only the first keeps resolving.
     scenario.admin.rename_server()
     lease = scenario.checkout()
     for name in scenario.admin.hostnames[1:]:

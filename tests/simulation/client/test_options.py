@@ -112,6 +112,8 @@ def test_checkout_honors_offline_option(scenario, checkout):
 
 
 def test_checkout_honors_key_and_config_search_options(scenario, checkout):
+    """``publisher_keys``, ``access_key``, ``app``, ``ini_names`` and ``servers`` take effect."""
+    # Only ``app`` and ``ini_names`` lead to this copy, which does not have the access key.
     write_ini_file(
         scenario.directory / "site", scenario.admin.ini_path.read_bytes(), "Sketch/own.ini"
     )
@@ -186,6 +188,7 @@ def test_lease_borrow_and_return_honor_timeout(scenario, client, method_name, ar
 
 def test_refresh_honors_wait_and_timeout(scenario, client):
     lease = scenario.simulation.track_lease(result_of(client.checkout("F", timeout=5)))
+    # The new server is full, so the refresh must queue.
     scenario.admin.redirect_to_new_server(ONE_SEAT).checkout("other-user", for_s=3600)
     assert seconds_until_error(scenario, SeatsTaken, lambda: lease.refresh(wait=6)) == 6
     drop_responses(scenario)

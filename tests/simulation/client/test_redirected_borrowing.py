@@ -61,6 +61,7 @@ def test_checkout_denied_by_new_server_uses_seat_borrowed_from_old(scenario, is_
     lease = scenario.checkout()
     assert lease.is_borrowed
 
+    # Returning the seat converts it into a regular one on the server that lent it.
     scenario.old_server.is_down = False
     lease.return_borrowed()
     assert lease.valid is True
@@ -70,7 +71,8 @@ def test_checkout_denied_by_new_server_uses_seat_borrowed_from_old(scenario, is_
 
 @pytest.mark.parametrize("returned_by", ["client", "lease", "expiry"])
 def test_seat_borrowed_from_new_server_is_returned_there(scenario, returned_by):
-    """Another client borrows the seat, while this one still has the old server's settings."""
+    """A client with the old server's settings must return a seat to the new server that lent it."""
+    # Load the old settings. A second client then borrows the seat after the redirect.
     scenario.client.usage()
     new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
     Client(**scenario.admin.client_options).borrow("F", for_s=300)
@@ -130,9 +132,11 @@ def test_extension_waits_for_lending_server_despite_redirect(scenario):
 
 @pytest.mark.parametrize("is_redirected", [False, True])
 def test_unconfirmed_borrow_is_returned_in_background(admin, is_redirected):
+    """The server lends a seat, but the response is lost. The client must free it automatically."""
     simulation = admin.simulation
     old_server = admin.server
     client = Client(**admin.client_options)
+    # Find the master before responses start to be lost.
     client.checkout("F").checkin()
     computer = simulation.current_process.computer
     computer.network_fault = "drop-responses"

@@ -18,6 +18,7 @@ pytestmark = pytest.mark.usefixtures("isolated_default_clients")
 @pytest.mark.parametrize("timeout", [0, 10])
 @pytest.mark.parametrize("change", ["move", "rename", "secure", "key"])
 def test_checkout_applies_changed_settings_within_same_call(scenario, change, timeout):
+    # Make the client load the old settings.
     scenario.checkout().checkin()
     if change == "move":
         scenario.admin.redirect_to_new_server(ONE_SEAT)
@@ -74,9 +75,11 @@ def test_checkout_raises_seats_taken_if_new_server_is_full(scenario):
 
 @pytest.mark.parametrize("call", ["refresh", "borrow"])
 def test_timed_out_refresh_or_borrow_returns_seat_to_new_server(scenario, monkeypatch, call):
+    """The new server grants a seat, but its responses are lost. The call must not leak it."""
     lease = scenario.checkout()
     new_server = scenario.admin.redirect_to_new_server(TWO_SEATS)
     drop_times = drop_checkout_responses(monkeypatch, scenario.admin.hostnames[0])
+    # Unlike a refresh, a borrow follows the redirect only if the old server fails it.
     scenario.old_server.is_down = call == "borrow"
     operation = lease.refresh if call == "refresh" else partial(lease.borrow, for_s=600)
     with pytest.raises(TriadUnavailable):
@@ -94,6 +97,7 @@ def test_timed_out_refresh_or_borrow_returns_seat_to_new_server(scenario, monkey
 def test_usage_and_status_follow_redirect_within_timeout(
     scenario, monkeypatch, call, change, failure_mode
 ):
+    # Make the client load the old settings.
     getattr(scenario.client, call)()
     if change == "move":
         scenario.admin.redirect_to_new_server(ONE_SEAT)
@@ -101,6 +105,7 @@ def test_usage_and_status_follow_redirect_within_timeout(
     else:
         scenario.admin.rename_server()
     if failure_mode == "silent":
+        # Requests to the old address hang instead of being refused.
         original_fail = SimulatedHttpRequest.fail
 
         def fail_only_by_timeout(exchange, at, kind, **kwargs):
@@ -132,6 +137,7 @@ def test_status_lists_unreachable_new_server_without_switching_to_it(scenario):
 
 @pytest.mark.parametrize("call", ["checkout", "borrow"])
 def test_call_denied_by_old_server_is_retried_on_new_server(scenario, call):
+    # Make the client load the old settings, and fill the old server's pool.
     scenario.client.usage()
     scenario.old_server.checkout("other-user", count=2, for_s=3600)
     new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
@@ -143,8 +149,12 @@ def test_call_denied_by_old_server_is_retried_on_new_server(scenario, call):
 
 
 def test_unreachable_new_server_takes_precedence_over_old_servers_denial(scenario):
-    """As in a new process, a client with a trial uses it, and any other reports the outage."""
+    """The old server is full, and the new one is down. Running clients must act like new ones.
+
+    A client with a trial uses it, and any other reports the outage instead of the full pool.
+    """
     trial_client = scenario.make_client_with_trial()
+    # Make both clients load the old settings.
     trial_client.usage()
     scenario.client.usage()
     scenario.old_server.checkout("other-user", count=2, for_s=3600)
@@ -180,6 +190,7 @@ def test_trial_lease_does_not_block_checkin_to_renamed_server(scenario):
 
 
 def test_error_says_if_timeout_was_too_short_to_follow_redirect(scenario):
+    # Make the client load the old settings, then redirect it to a full server.
     scenario.checkout().checkin()
     scenario.admin.redirect_to_new_server(ONE_SEAT).checkout("other-user", for_s=3600)
     scenario.old_server.is_down = True
@@ -221,6 +232,8 @@ def test_checkout_follows_at_most_three_redirects(app):
 
 
 def test_redirect_does_not_restart_queue_wait(app):
+    """A queued checkout moves to another full server after 20 s. It must wait 40 s in total."""
+
     def redirect():
         app.server.is_down = True
         assert app.scenario.admin.redirect_to_new_server(ONE_SEAT).checkout("other-user") == 201

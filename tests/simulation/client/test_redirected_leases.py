@@ -234,6 +234,7 @@ def test_lease_garbage_collected_during_move_frees_new_seat(scenario, monkeypatc
 
 
 def test_lease_does_not_move_to_cloned_server_without_its_feature(scenario):
+    """A clone has the old cluster ID, but no feature F. The lease must wait for the old server."""
     lease = scenario.checkout()
     cloned_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
     scenario.old_server.is_down = True
@@ -391,7 +392,10 @@ def test_unresponsive_new_server_gets_one_checkout_not_one_per_feature(scenario,
 
 
 def test_seat_recovers_lost_shared_lease_using_callers_ini_file(scenario):
-    """The shared lease was created from another INI file, which is never redirected."""
+    """Two ``seat()`` calls share a lease through two INI files. Only the second is redirected.
+
+    Once the lease is lost, a call with the second file must recover it on the new server.
+    """
 
     def use_shared_seat(ini):
         lease = scenario.simulation.track_lease(
@@ -414,8 +418,12 @@ def test_seat_recovers_lost_shared_lease_using_callers_ini_file(scenario):
 
 
 def test_denied_move_holds_back_only_leases_with_same_seat_count(app, request_log):
-    """The new server has one seat. Two-seat leases share one retry, and the other one moves."""
+    """On a new one-seat server, denied two-seat leases must not block a one-seat lease.
+
+    They must also share their retries, instead of each polling the server.
+    """
     admin = app.scenario.admin
+    # Start on a server with enough seats for all four leases.
     app.server.is_down = True
     old_server = admin.redirect_to_new_server({"seats": 9})
     two_seat_leases = [app.scenario.checkout(count=2) for _ in range(3)]

@@ -32,7 +32,9 @@ pytestmark = pytest.mark.usefixtures("isolated_default_clients")
 
 
 def test_refresh_does_not_queue_behind_own_lease_on_new_server(scenario):
+    """The lease is already queued for the only seat. A second queue entry would never be served."""
     lease = scenario.checkout()
+    # Start the idle timer, and let the lease release its seat.
     lease.touch()
     scenario.simulation.advance(IDLE_TIMEOUT_S + 5)
     new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
@@ -53,6 +55,10 @@ def test_refresh_does_not_queue_behind_own_lease_on_new_server(scenario):
 
 
 def test_refresh_succeeds_if_background_move_takes_last_seat_first(scenario, monkeypatch):
+    """The refresh is delayed by 5 s, in which the lease itself takes the new server's only seat.
+
+    The refresh must not report a full pool, or emit a second event.
+    """
     lease = scenario.checkout()
     scenario.old_server.is_down = True
     send_checkout = LicenseSourceSelector.send_checkout
@@ -216,11 +222,13 @@ def test_refresh_to_node_locked_license_unlocks_borrowed_seat(app):
     app.install_license(PERPETUAL)
     lease.refresh()
     assert source_of(lease) == "node-locked"
+    # Another checkout can now use the borrowed seat.
     assert source_of(app.scenario.checkout(offline="prefer")) == "borrowed"
 
 
 @pytest.mark.parametrize("is_used, expected_source", [(False, "borrowed"), (True, "floating")])
 def test_refresh_of_trial_prefers_borrowed_seat_only_if_unused(app, is_used, expected_source):
+    # Start on the trial, because the server is down.
     app.server.is_down = True
     lease = app.checkout(has_trial=True, timeout=1, offline="prefer")
     app.server.is_down = False
@@ -233,6 +241,7 @@ def test_refresh_of_trial_prefers_borrowed_seat_only_if_unused(app, is_used, exp
 
 
 def test_refresh_of_trial_returns_seat_if_response_is_lost(app, monkeypatch):
+    # Start on the trial, because the server is down.
     app.server.is_down = True
     lease = app.checkout(has_trial=True, timeout=1)
     app.server.is_down = False
@@ -304,6 +313,7 @@ def test_refresh_reports_same_seat_if_server_kept_lost_lease(app):
 
 
 def test_trial_lease_records_denial_from_refresh(app):
+    # Start on the trial. The server then comes back, but another user fills its pool.
     app.server.is_down = True
     lease = app.checkout(has_trial=True, timeout=1)
     app.server.is_down = False
@@ -315,6 +325,7 @@ def test_trial_lease_records_denial_from_refresh(app):
 
 def test_refresh_raises_client_closed_if_client_closes_during_call(app):
     lease = app.scenario.checkout(reacquire="never")
+    # Lose the lease, so that the refresh blocks on the unreachable server.
     app.server.is_down = True
     app.simulation.suspend_clients(3 * TTL_S)
     app.scenario.call_later(0.5, lambda: app.scenario.client.close(timeout=0))
@@ -323,6 +334,7 @@ def test_refresh_raises_client_closed_if_client_closes_during_call(app):
 
 
 def test_refresh_timeout_covers_both_server_discovery_and_checkout(app, monkeypatch):
+    """The new server is down for 1.5 s, then drops responses. Both phases share the timeout."""
     lease = app.checkout()
     new_server = app.scenario.admin.redirect_to_new_server(TWO_SEATS)
     drop_checkout_responses(monkeypatch, app.scenario.admin.hostnames[0])
@@ -437,6 +449,7 @@ def test_refresh_with_server_override_ignores_node_locked_license(app):
 
 
 def test_denied_refresh_with_new_environment_does_not_redirect_other_lease(app, monkeypatch):
+    """A refresh reads a new PALCLIENT_INI, whose server is full. Other leases must not use it."""
     monkeypatch.setenv("PALCLIENT_INI", str(app.scenario.admin.ini_path))
     client = Client(publisher_keys=[app.simulation.publisher_key.public])
     refreshed_lease = app.scenario.checkout(client)
@@ -451,6 +464,7 @@ def test_denied_refresh_with_new_environment_does_not_redirect_other_lease(app, 
     with pytest.raises(SeatsTaken):
         refreshed_lease.refresh(wait=0)
 
+    # The other lease must expire in this outage, although the new server now has a free seat.
     new_server.checkin("other-user")
     app.server.is_down = True
     app.simulation.advance(TTL_S + 10)
@@ -461,9 +475,11 @@ def test_denied_refresh_with_new_environment_does_not_redirect_other_lease(app, 
 def test_checkin_after_timed_out_refresh_frees_unconfirmed_seat(app):
     lease = app.checkout(reacquire="never")
     computer = app.simulation.current_process.computer
+    # Let the lease expire offline.
     computer.network_fault = "offline"
     computer.network_fault_until = inf
     app.simulation.advance(3 * TTL_S)
+    # The server grants the refresh a seat, but the client never finds out.
     computer.network_fault = "drop-responses"
     with pytest.raises(TriadUnavailable):
         lease.refresh(timeout=1)

@@ -67,6 +67,7 @@ def test_idle_lease_reclaims_seat_after_tls_and_access_key_are_enabled(scenario)
 def test_reclaim_uses_access_key_that_refresh_read_from_environment(scenario, monkeypatch):
     lease = scenario.checkout()
     scenario.admin.secure_server(has_tls=False)
+    # Move the new access key from the INI file to the environment.
     monkeypatch.setenv("PALCLIENT_ACCESS_KEY", scenario.admin.access_key)
     scenario.admin.access_key = ""
     scenario.admin.write_ini()
@@ -133,6 +134,7 @@ def test_trial_lease_does_not_follow_redirect_that_disables_tls(scenario):
 
 
 def test_checkout_returns_unconfirmed_seat_if_retry_is_unauthorized(scenario, monkeypatch):
+    """A grant's response is lost, and the retry is refused for its key. The seat must not leak."""
     drop_checkout_responses(monkeypatch, "127.0.0.1")
     # During the call, the server starts to require a key, and the INI file gets a wrong one.
     scenario.call_later(0.5, lambda: scenario.admin.secure_server(has_tls=False))
@@ -170,6 +172,7 @@ def test_unconfirmed_extension_completes_after_access_key_change(scenario):
     lease = scenario.checkout()
     computer = scenario.simulation.current_process.computer
     lease.borrow(for_s=300)
+    # The response to the extension is lost, so it is retried in the background.
     computer.network_fault = "drop-responses"
     computer.network_fault_until = scenario.simulation.now + 1
     with pytest.raises(TriadUnavailable):

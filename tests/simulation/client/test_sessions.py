@@ -15,7 +15,10 @@ pytestmark = pytest.mark.usefixtures("isolated_default_clients")
 
 
 def test_late_grant_in_old_session_does_not_release_moved_lease(scenario):
-    """The old session no longer tracks the lease, but must not return its seat as unwanted."""
+    """A lease moves to another session, and a grant for it then arrives in the old one.
+
+    The old session no longer tracks the lease, but must not return its seat as unwanted.
+    """
     lease = scenario.checkout()
     record = lease._record
     old_session = lease._session
@@ -73,6 +76,8 @@ def test_pool_retires_idle_sessions_but_keeps_session_with_lease(scenario):
 
 
 def test_close_releases_lease_whose_session_was_retired_during_checkout(scenario):
+    """The pool may retire a session that a checkout is about to use. Its seat must not leak."""
+    # Split the checkout in two, and retire its session before the request is sent.
     cluster_session, flow = scenario.client._begin_checkout(
         scenario.client._open(None),
         palclient.Lease,
@@ -89,6 +94,7 @@ def test_close_releases_lease_whose_session_was_retired_during_checkout(scenario
 
 
 def test_concurrent_checkouts_in_shared_session_follow_their_own_ini_files(scenario):
+    """Two checkouts wait for a server that is down. Only the redirected one may move."""
     publisher_keys = scenario.admin.client_options["publisher_keys"]
     other_ini = scenario.directory / "other.ini"
     other_ini.write_text(scenario.admin.ini_path.read_text())

@@ -109,11 +109,13 @@ def test_trial_does_not_replace_borrowed_seat_before_expiry(app):
 
 
 def test_trial_without_license_file_switches_to_seat_before_expiry(app):
+    # Start on a one-day trial, because the server is down.
     app.server.is_down = True
     app.trial_path.write_text(app.issue_license(None, trial_days=1))
     lease = app.scenario.checkout(
         Client(trial_file=app.trial_path, **app.scenario.admin.client_options), timeout=1
     )
+    # The server returns 12 s before the trial expires.
     app.simulation.suspend_clients(lease.expires_in() - 20)
     app.simulation.advance(8)
     app.server.is_down = False
@@ -130,6 +132,7 @@ def test_expiring_license_prefers_floating_seat_to_trial_in_same_file(app):
 
 
 def test_trial_lease_prefers_free_seat_to_unused_borrowed_seat(app):
+    # Start on the trial, because the server is down.
     app.server.is_down = True
     lease = app.checkout(has_trial=True, timeout=1)
     app.server.is_down = False
@@ -157,6 +160,7 @@ def test_license_expiring_during_sleep_switches_to_trial_without_gap(app):
     app.install_license({"expires": TODAY})
     app.scenario.admin.ini_path.unlink()
     lease = app.checkout(has_trial=True)
+    # Wake up one second after the license has expired.
     app.sleep_until_midnight(before_s=-1)
     assert lease.valid is True
     assert lease.is_trial is True
@@ -167,6 +171,7 @@ def test_license_stays_valid_until_lagging_wall_clock_reaches_expiry(app, monkey
     app.sleep_until_midnight(before_s=5.5)
     lease = app.checkout()
     app.server.is_down = True
+    # With the wall clock 2 s behind, the license lasts 7.5 s instead of 5.5 s.
     monkeypatch.setattr(wall_clock, "read_clock", lambda: app.simulation.wall_s - 2)
 
     assert app.sources_over_time(lease, seconds=7) == ["node-locked"]

@@ -255,6 +255,7 @@ class InvariantChecker:
             self._check_single_master(node, serving_term)
 
     def _check_single_master(self, node: SimulatedNode, term: object) -> None:
+        """Record a change of master, and a violation if another node could also serve now."""
         if (node.name, term) != self._last_master:
             self._last_master = (node.name, term)
             self.masters += 1

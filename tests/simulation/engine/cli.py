@@ -10,7 +10,7 @@ EXIT_NOT_CAUGHT = 3  # the checkers missed a disabled rule
 
 
 def int_at_least(minimum: int) -> Callable[[str], int]:
-    """Return an argparse type for whole numbers of at least ``least``."""
+    """Return an argparse type for whole numbers of at least ``minimum``."""
 
     def parse(text: str) -> int:
         if not text.isdecimal() or int(text) < minimum:

@@ -264,6 +264,7 @@ def _grant_signed_by(name: str) -> Forgery:
 def _grant_more_seats_than_licensed(
     channel: ResponseForgeryInjector, call: PendingRequest, genuine: Reply
 ) -> Reply | None:
+    """Forge a multi-seat grant from a server licensed for one seat. Leave other replies alone."""
     if call.request.method != "PUT" or json.loads(call.request.body)["count"] < 2:
         return None
     return _grant_signed_by("a license for no more than one seat")(channel, call, genuine)

@@ -190,6 +190,7 @@ class FakeEtcdState:
         )
 
     def _evaluate_comparison(self, condition):
+        """Return whether a key has the creation revision or value that a transaction requires."""
         pair = self.pairs.get(_decode_key(condition["key"]))
         if condition["target"] == "CREATE":
             return condition["create_revision"] == (pair["create_revision"] if pair else "0")
@@ -212,6 +213,7 @@ class FakeEtcdState:
         return {"ID": lease, "TTL": str(request["TTL"])}
 
     def _keep_alive(self, request):
+        """Renew a lease. As in etcd, the response for an unknown or expired lease has no TTL."""
         lease = self.leases.get(request["ID"])
         if lease is None or lease.expires_at <= self.now():
             return {"ID": request["ID"]}
@@ -219,6 +221,7 @@ class FakeEtcdState:
         return {"ID": request["ID"], "TTL": str(lease.ttl_s)}
 
     def _time_to_live(self, request):
+        """Report a lease's remaining seconds. As in etcd, -1 means unknown, and 0 is omitted."""
         lease = self.leases.get(request["ID"])
         if lease is None:
             return {"ID": request["ID"], "TTL": "-1"}
@@ -257,6 +260,7 @@ def _key_predicate(request):
     if "range_end" not in request:
         return first.__eq__
     end = _decode_key(request["range_end"])
+    # In etcd, a range end of "\0" means all keys from the first one on.
     return first.__le__ if end == b"\0" else lambda key: first <= key < end
 
 

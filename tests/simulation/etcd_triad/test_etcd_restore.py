@@ -51,7 +51,10 @@ def test_interrupted_repair_does_not_revive_returned_seat():
 
 
 def test_clock_readings_in_restored_snapshot_are_ignored():
-    """Otherwise the master would keep expired borrowed seats and warn about clock skew."""
+    """An etcd snapshot has outdated readings of the servers' clocks, which must not count as skew.
+
+    Otherwise the master would keep expired borrowed seats and warn about clock skew.
+    """
     with create_history(seed=1, profile=PROFILES["one fault"]) as history:
         world = history.world
         primary, *_ = history.nodes
@@ -66,4 +69,5 @@ def test_clock_readings_in_restored_snapshot_are_ignored():
             local_clock = primary.node.clock_monitor.local
             clocks = list(primary.node.store.clock_exchange.offsets_by_server.values())
             assert all(abs(clock.wall_s - local_clock.wall_s) < TOLERANCE_S for clock in clocks)
+        # Current readings from all servers have arrived by now.
         assert len(clocks) == len(history.nodes)

@@ -263,6 +263,7 @@ def test_master_resumes_if_successor_freezes_during_handover(triad):
 
 def test_restarted_primary_with_blocked_port_steps_aside_again(triad):
     triad.force_handover_from(triad.primary)
+    # Restart the primary with an empty disk, and wait until it is master again.
     triad.primary.lose_disk()
     triad_control.start_server(triad.primary)
     triad_control.run_until(triad.world, lambda: triad.primary.may_serve)
@@ -303,7 +304,10 @@ def test_blocked_master_hands_over_again_right_after_failback(triad):
 
 @pytest.mark.parametrize("primary_is_master", [True, False])
 def test_handover_that_strands_other_clients_is_undone_once(make_triad, primary_is_master):
-    """Each client reaches only one of the two candidates, so the master role could flap forever."""
+    """Each client reaches only one of the two candidates, so the master role could flap forever.
+
+    It must move to the secondary, return to the primary, and then stay there.
+    """
     triad = make_triad(primary_is_master=primary_is_master)
     holder = triad.add_client()
     misconfigured = triad.add_client()
@@ -332,11 +336,13 @@ def test_handovers_stop_after_four_in_quick_succession(triad):
 
 
 def test_lease_survives_blocked_master_after_repeated_handovers(triad):
+    """Handovers are limited after four in a row, but that limit must not cost a running lease."""
     holder = triad.add_client()
     assert triad.checkout(holder)
     for server in [triad.primary, triad.secondary] * 2:
         triad.force_handover_from(server)
     triad.block(triad.primary, holder)
+    # Wait for one TTL.
     triad.advance(120)
     assert triad.lost_leases == []
 
@@ -344,18 +350,22 @@ def test_lease_survives_blocked_master_after_repeated_handovers(triad):
 def test_lease_survives_handover_back_to_unreachable_primary(triad):
     holder = triad.add_client()
     triad.block(triad.primary, holder)
+    # This checkout moves the master role to the secondary, and another client moves it back.
     assert triad.checkout(holder)
     triad.force_handover_from(triad.secondary)
+    # Within one TTL, the holder's blocked renewals must move it to the secondary again.
     triad.advance(120)
     assert triad.new_masters == ["secondary", "primary", "secondary"]
     assert triad.lost_leases == []
 
 
 def test_dropped_idle_connection_causes_no_election(triad):
+    """One lost renewal, as when a firewall drops an idle connection, must not move the master."""
     holder = triad.add_client()
     assert triad.checkout(holder)
     triad.advance(30)
     unblock = triad.block(triad.primary, holder)
+    # Wait until the client turns to the secondary with its renewal.
     triad_control.run_until(triad.world, lambda: triad.secondary.node._long_polls.requests)
     unblock()  # Only the first attempt is lost.
     triad.advance(15)
@@ -450,6 +460,7 @@ def test_master_stays_when_standby_cannot_take_over(triad):
 
 
 def test_one_failback_when_license_port_is_closed_between_servers(triad):
+    """Servers that cannot probe each other's license port must not pass the master role around."""
     for server in triad.history.nodes:
         triad.block(server, *triad.history.nodes)
     triad.primary.crash()

@@ -83,6 +83,7 @@ def test_usage_history_survives_loss_of_any_server(triad, lost_index):
     triad.record_checkouts(2)
     triad.primary.start()
     triad.advance(3)
+    # Each report must have all checkouts, and no messages about missing history.
     lost_server = triad.history.nodes[lost_index]
     survivor = triad.history.nodes[lost_index - 1]
     assert triad.checkout_total_and_gaps(survivor) == (5, [])
@@ -105,6 +106,7 @@ def test_history_is_backed_up_again_after_etcd_loses_its_data(triad):
     triad.record_checkouts(3)
     restore_etcd(triad.history, EMPTY_SNAPSHOT)
     triad.advance(15)
+    # Without the primary's disk, only a new backup can supply its three checkouts.
     triad.primary.lose_disk()
     triad.advance(8)
     assert triad.checkout_total_and_gaps(triad.tertiary) == (3, [])
@@ -126,7 +128,7 @@ def test_stale_backup_of_same_day_is_not_counted_twice(triad):
 
 
 def test_checkouts_count_once_after_history_db_is_moved_away(triad):
-    """The log tells administrators to move a damaged history.db away."""
+    """Moving a damaged history.db away, as the log advises, must not change the checkout total."""
     triad.record_checkouts(2)
     triad.primary.node.history.user_history.close()
     (triad.primary.state_dir / "history.db").rename(triad.primary.state_dir / "damaged")
@@ -138,6 +140,7 @@ def test_checkouts_count_once_after_history_db_is_moved_away(triad):
         == (3, [])
     )
 
+    # The backup in etcd alone gives the same total.
     triad.primary.lose_disk()
     triad.advance(8)
     assert triad.checkout_total_and_gaps(triad.tertiary) == (3, [])

@@ -286,7 +286,7 @@ def test_shrinking_does_not_wait_for_previously_replaced_machine(site):
 
 
 def test_reread_into_another_triad_suspends_server_while_old_one_serves(site):
-    """The server is still a standby of the old triad at that moment."""
+    """A standby rereads a license for another triad. It must not serve while its old triad does."""
     site.start_with_one_borrowed_seat("abc")
     server = site["c"]
     # Replace the other two SERVER lines.

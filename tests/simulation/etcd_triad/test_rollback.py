@@ -106,6 +106,7 @@ def test_leases_recover_after_all_three_disks_are_reverted(history, tmp_path, fa
 
 @pytest.mark.parametrize("reaches_tertiary", [False, True])
 def test_client_rejects_grants_from_deposed_master(history, reaches_tertiary):
+    """The pool is full, and a deposed master grants seats in its old term. None may be accepted."""
     holder, client, *_ = history.clients
     deposed = fail_over(history)
     for _ in range(history.profile.seats):
@@ -118,6 +119,7 @@ def test_client_rejects_grants_from_deposed_master(history, reaches_tertiary):
         reply(response.status, codec.write_reply(response.status, response.body).body)
 
     deposed.receive_request = grant_everything
+    # Cut the client off from the real master, the secondary.
     unreachable = ["secondary"] if reaches_tertiary else ["secondary", "tertiary"]
     history.world.network.cut_links.update((client.name, name) for name in unreachable)
     assert "stale master" in str(checkout_error(history, client, timeout_s=40))

@@ -51,7 +51,7 @@ def test_every_fault_is_used_by_some_profile():
 
 @pytest.mark.long
 def test_same_seed_gives_same_history_in_another_process():
-    """The other process has a different hash seed, so its sets iterate in a different order."""
+    """A failing seed must be reproducible, even if another hash seed changes the order of sets."""
     trace_hash, other_seed_hash = (
         run_history(seed, PROFILES["mixed"]).trace_hash for seed in (7, 8)
     )

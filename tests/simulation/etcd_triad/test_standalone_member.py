@@ -143,7 +143,10 @@ def test_triad_remembers_term_of_standalone_member_across_restart():
 
 
 def test_master_regaining_quorum_probes_for_standalone_member_first(monkeypatch):
-    """It still holds the master key, but must not resume while the slow probe is pending."""
+    """A master regains its quorum while another member serves alone. It must not serve as well.
+
+    It still holds the master key, but must wait for its probe of that member, which takes 2 s here.
+    """
     probe_peer = SimulatedPalserver._probe_peer
 
     async def probe_slowly(*arguments):
@@ -153,6 +156,7 @@ def test_master_regaining_quorum_probes_for_standalone_member_first(monkeypatch)
     monkeypatch.setattr(SimulatedPalserver, "_probe_peer", probe_slowly)
     with running_triad() as history:
         master, standalone, tertiary = history.nodes
+        # Stop both peers, so that the master loses its quorum.
         standalone.stop()
         tertiary.stop()
         advance(history, 15)
@@ -202,6 +206,7 @@ def test_standalone_member_suspends_serving_triad_only_at_next_election():
 def test_failover_does_not_wait_for_probe_of_stopped_master():
     with running_triad() as history:
         primary, secondary, _ = history.nodes
+        # Make the secondary's status probes hang.
         secondary.node.store.prober._fetch_status = lambda *_: asyncio.sleep(60)
         primary.stop()
         advance(history, 1)
@@ -285,7 +290,10 @@ def test_check_reports_suspension_unless_license_drops_standalone_member(monkeyp
 
 
 def test_check_only_warns_while_new_triad_waits_for_single_server():
-    """This is a normal step in growing from one server to three."""
+    """Growing from one server to three, the new members wait for the first, which still serves.
+
+    That is a normal step, so ``palserver check`` must warn instead of reporting a blocking problem.
+    """
     with create_history(seed=1, profile=PROFILES["one fault"]) as history:
         _, peers = split_off_standalone(history, index=0)
         for server in peers:

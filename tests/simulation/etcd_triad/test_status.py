@@ -213,6 +213,10 @@ def test_license_expiry_follows_majority_clock(years_ahead, is_served):
 
 
 def test_crashed_masters_clock_still_outvotes_wrong_clock_of_successor():
+    """The new master's clock is past the license's expiry, but two known clocks say otherwise.
+
+    It must grant (201), although one of those clocks belongs to a server that is now down.
+    """
     with running_triad(expiry_date="31-dec-2035") as history:
         primary, secondary, _ = history.nodes
         secondary.skew_s = 20 * YEAR_S
@@ -235,6 +239,7 @@ def test_cluster_change_compares_clocks_immediately():
 
 
 def test_master_restarted_with_clock_past_expiry_still_grants():
+    """The two standbys' clocks must overrule the master's, which is 20 years ahead."""
     with running_triad(expiry_date="31-dec-2035", primary_is_master=True) as history:
         primary = history.nodes[0]
         primary.crash()

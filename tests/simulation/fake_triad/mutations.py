@@ -318,6 +318,7 @@ def _start_ttl_at_response() -> Iterator[None]:
 
 @contextmanager
 def _accept_deposed_masters() -> Iterator[None]:
+    """Make clients treat every response as current, even one from an earlier term."""
     with (
         patch.object(dispatch, "is_current", lambda *_: True),
         patch.object(server_selection, "is_current", lambda *_: True),
@@ -516,11 +517,13 @@ def _forget_sharing_groups() -> Iterator[None]:
 
 
 def _extend_ignoring_borrow_period(self: MasterTermState, grant: SeatGrant, now: float) -> None:
+    """Let a borrowed seat expire after one TTL, like an ordinary lease."""
     self.expiry_schedule.set_expiry(grant.id, now + timing.with_drift_margin_s(grant.ttl_s))
 
 
 @contextmanager
 def _replicate_borrowed_seats_as_leases() -> Iterator[None]:
+    """Strip the borrow period from replicated grants, so the next master frees them early."""
     original = LogReplicator.add
 
     def as_lease(record: Record) -> Record:
@@ -593,6 +596,7 @@ def _verify_only_if_signed(self: signatures.ResponseVerifier, response: Any, *ar
 def _skip_verification_if_license_cached(
     self: signatures.ResponseVerifier, response: Any, subject: str
 ) -> Any:
+    """Accept a response without checking its signature if it names a license that is cached."""
     cached_license = self._licenses.get(response.signature.partition(".")[0])
     return cached_license or _original_verify_signature(self, response, subject)
 

@@ -88,12 +88,14 @@ def stale_master_grant() -> tuple[str, ...]:
 
     lease_id = next(iter(client.records))
     client.checkin(lease_id)
+    # Freeze the primary, so that the client sees a new master in a later term.
     primary.pause()
     history.world.advance(3 * failover_s(HEARTBEAT_S))
 
     _, errors = history.checkout(client)
     if errors != [None] or client.tracker.topology.term < 2:
         return ("liveness: no second master",)
+    # Now only the old master grants, in term 1. The checkout must fail.
     _act_as_stale_master(primary, term=1)
     primary.is_paused = False
     history.nodes[1].pause()
@@ -155,10 +157,12 @@ def grant_known_only_to_tertiary() -> tuple[str, ...]:
 
 def slow_table_transfer() -> tuple[str, ...]:
     """Check that an election succeeds if the table transfer outlasts the failover time."""
+    # One record per message makes the transfer of this many seats slow.
     seats = 1_500
     history = ScriptedTriadSimulation(profile=FakeTriadFaultProfile(seats=seats, chunk_size=1))
     primary, secondary, tertiary = history.nodes
     history.checks.allow_lease_loss()
+    # The tertiary misses the grant, so it needs the whole table when the secondary takes over.
     tertiary.crash()
     _, errors = history.checkout(history.clients[0], count=seats, timeout_s=30.0)
 
@@ -608,6 +612,7 @@ def frozen_successor() -> tuple[str, ...]:
     """Check that a successor frozen during a handover does not become a second master."""
     history = ScriptedTriadSimulation()
     primary, secondary, _ = history.nodes
+    # The secondary takes over. It hands back to the restarted primary, which freezes just then.
     primary.crash()
     history.world.advance(1.5 * failover_s(HEARTBEAT_S))
 
@@ -628,6 +633,7 @@ def frozen_successor() -> tuple[str, ...]:
     secondary.after_step = after_step
     if not (primary.is_paused and secondary.may_serve):
         return ("liveness: the master waits for a frozen successor",)
+    # Resume the primary out of the secondary's reach. The checks detect a second master.
     history.world.network.cut_links |= {("secondary", "primary"), ("primary", "secondary")}
     primary.resume()
     send_steady_checkouts(history, failover_s(HEARTBEAT_S))

@@ -73,7 +73,10 @@ def test_add_on_for_other_computer_is_refused(subscriber):
 
 
 def test_license_window_mentions_payment_only_after_shop_responds(subscriber):
-    """The page is read before, during and after each of two renewals that extend nothing."""
+    """The window may suggest a payment only after a renewal has failed to extend the license.
+
+    The page is read before, during and after each of two such renewals.
+    """
     unchanged_license = subscriber.local_license.issue("F", days=30)
     subscriber.activate_key("KEY-F")
     app = subscriber.start_app()

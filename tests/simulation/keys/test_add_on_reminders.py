@@ -77,6 +77,7 @@ def test_unpaid_add_on_reminder_appears_daily_without_delaying_startup(subscribe
 
 
 def test_add_on_reminder_waits_for_pending_renewal(subscriber, unpaid_add_on):
+    """The 30-day add-on is about to expire, but the renewal that is pending at startup succeeds."""
     unpaid_add_on.resume_payments()
     subscriber.jump_clock(26 * DAY_S)
     app = subscriber.start_app(run_due_work=False)
@@ -108,6 +109,7 @@ def test_add_on_reminder_is_not_due_if_renewal_completes_during_check(
 def test_perpetual_add_on_license_suppresses_reminder_unless_older_version(
     subscriber, version, is_warned
 ):
+    """The unpaid 30-day add-on G, version 1.0, is about to expire beside a perpetual G license."""
     install_license(
         subscriber.local_license.issue("G", version=version), **subscriber.local_license.arguments
     )
@@ -250,6 +252,7 @@ def test_activation_confirmation_lists_add_on_only_if_it_expires_soon(
     )
     app = subscriber.start_app()
     app.press(ButtonAction.ACTIVATE, "KEY-12345")
+    # One row is for the main feature F, and the second for the add-on G.
     assert len(app.page.facts) == expected_rows
 
 
@@ -301,6 +304,7 @@ def test_no_add_on_reminder_for_upgrade_trial_or_distant_expiry(subscriber, case
 
 
 def test_add_on_renewal_does_not_close_license_entry_page(subscriber, unpaid_add_on):
+    """A background renewal must not interrupt a user who is entering a key from the reminder."""
     subscriber.jump_clock(26 * DAY_S)
     app = subscriber.start_app()
     app.press(ButtonAction.ENTER_LICENSE)
@@ -308,6 +312,7 @@ def test_add_on_renewal_does_not_close_license_entry_page(subscriber, unpaid_add
     subscriber.advance(HOUR_S, step_s=HOUR_S)
 
     assert app.reminder_window.page.state == PageKind.LICENSE_ENTRY
+    # The refusal at startup, and the successful renewal.
     assert len(subscriber.shop_requests) == 2
 
 

@@ -37,6 +37,7 @@ def test_purchase_page_is_replaced_when_renewal_succeeds(active_subscriber):
 
 
 def test_background_renewal_does_not_close_license_entry_page(active_subscriber):
+    """The 30-day license has expired. A late renewal must not interrupt a user entering a key."""
     working_shop = active_subscriber.shop_handler
     active_subscriber.fail_shop_requests(PAYMENT_DECLINED)
     active_subscriber.jump_clock(32 * DAY_S)
@@ -46,6 +47,7 @@ def test_background_renewal_does_not_close_license_entry_page(active_subscriber)
     active_subscriber.advance(HOUR_S, step_s=HOUR_S)
 
     assert app.shows_page(PageKind.LICENSE_ENTRY) is True
+    # The refusal at startup, and the successful renewal.
     assert len(active_subscriber.shop_requests) == 2
 
 
@@ -140,7 +142,10 @@ def test_dialog_reports_outage_for_paid_key_over_refused_evaluation_key(active_s
 
 @pytest.mark.parametrize("days", [None, 26, 40])
 def test_unreachable_shop_page_offers_activation_by_email(subscriber, days):
-    """It must not blame the user's connection or payment. No ``days`` means a first activation."""
+    """If the shop is unreachable, the page offers email instead of blaming connection or payment.
+
+    ``days`` is the age of the 30-day license, or None for a first activation.
+    """
     if days:
         subscriber.activate_key()
         subscriber.jump_clock(days * DAY_S)
@@ -158,7 +163,9 @@ def test_unreachable_shop_page_offers_activation_by_email(subscriber, days):
 
 def test_renew_button_does_not_require_buy_url(subscriber):
     subscriber.product = subscriber.make_product(buy_url=None, renew_url="https://shop.test/card")
+    # A new user has nothing to renew, and no URL to buy from.
     assert {ButtonAction.BUY, ButtonAction.RENEW}.isdisjoint(subscriber.start_app().page.buttons)
+    # A user with a stored key, no license and a declined payment is offered Renew.
     subscriber.activate_key()
     subscriber.local_license.path.unlink()
     subscriber.fail_shop_requests(PAYMENT_DECLINED)
@@ -166,6 +173,7 @@ def test_renew_button_does_not_require_buy_url(subscriber):
 
 
 def test_buy_button_opens_buy_url_even_if_renew_url_is_set(subscriber):
+    # The user has a stored key, but no license, and the renewal is declined.
     subscriber.activate_key()
     subscriber.local_license.path.unlink()
     subscriber.fail_shop_requests(PAYMENT_DECLINED)

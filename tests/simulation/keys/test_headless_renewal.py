@@ -29,6 +29,10 @@ def renew_in_new_process(active_subscriber):
 def test_checkout_error_reports_latest_renewal_failure(
     active_subscriber, monkeypatch, is_disk_full
 ):
+    """After the license expires, a checkout's error must say why the last renewal failed.
+
+    That must work even if a full disk keeps the failure from being stored in the key file.
+    """
     if is_disk_full:
         monkeypatch.setattr(key_store, "replace_file", Mock(side_effect=OSError("Disk full")))
     working_shop = active_subscriber.shop_handler
@@ -165,6 +169,7 @@ def test_unlicensed_process_waits_for_renewal_by_other_process(
 
 def test_wait_for_other_process_is_limited_to_60_seconds(active_subscriber, monkeypatch):
     waits = []
+    # Pretend that another process's renewal needs three waits. Each wait uses its whole limit.
     monkeypatch.setattr(keyring.Keyring, "is_awaiting_license", lambda _: len(waits) < 3)
     monkeypatch.setattr(api, "wait_until", lambda _, limit_s: waits.append(limit_s))
     monkeypatch.setattr(api, "monotonic", lambda: sum(waits))

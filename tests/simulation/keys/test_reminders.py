@@ -41,6 +41,7 @@ def test_no_reminder_appears_when_renewal_arrives_after_startup(active_subscribe
 
 
 def test_renewal_runs_before_reminder_after_waking_from_sleep(active_subscriber):
+    """The computer wakes near the expiry, and the event loop runs first. It must not remind."""
     app = active_subscriber.start_app(run_due_work=False)
     active_subscriber.run_renewal_checks()
     active_subscriber.jump_clock(27 * DAY_S)
@@ -75,6 +76,7 @@ def test_no_reminder_appears_while_renewal_thread_is_starting(active_subscriber,
 def test_reminder_appears_after_one_minute_if_renewal_hangs(active_subscriber):
     active_subscriber.jump_clock(27 * DAY_S)
     app = active_subscriber.start_app(run_due_work=False)
+    # Never run the renewal check that was queued at startup.
     active_subscriber.drop_renewal_checks()
     active_subscriber.jump_clock(MINUTE_S)
     active_subscriber.queue_renewal_checks()
@@ -150,6 +152,7 @@ def test_first_reminder_comes_one_day_after_activating_short_license(subscriber)
 
 
 def test_reminder_recorded_with_future_clock_does_not_suppress_next_one(subscriber):
+    """``claim_reminder`` allows one reminder per day, which must survive a clock correction."""
     subscriber.jump_clock(400 * DAY_S)
     assert claim_reminder("Sketch")
     subscriber.jump_clock(-400 * DAY_S)

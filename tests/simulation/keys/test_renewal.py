@@ -123,6 +123,7 @@ def test_renew_button_opens_renew_url_and_polls_every_minute(active_subscriber):
 
 
 def test_applications_share_15_minutes_of_polling_after_renew_button(active_subscriber):
+    """Two applications are running, but the shop must get only one request per minute in total."""
     active_subscriber.fail_shop_requests(PAYMENT_DECLINED)
     active_subscriber.jump_clock(10 * DAY_S)
     app = active_subscriber.start_app()
@@ -255,6 +256,7 @@ def test_running_application_restores_lapsed_add_on_within_one_hour(subscriber):
     subscriber.shop_handler = shop_with_add_on
     subscriber.activate_key()
     subscriber.start_app()
+    # The shop stops including the three-day add-on G, which then expires.
     subscriber.shop_handler = lambda _key: issue("F")
     subscriber.advance(5 * DAY_S + HOUR_S, step_s=HOUR_S)
     with pytest.raises(PalError):
@@ -284,6 +286,7 @@ def test_key_is_renewed_only_by_products_that_activated_it(due_subscriber):
 
 
 def test_renew_license_restores_lapsed_add_on_within_one_hour(subscriber):
+    """The shop omits add-on G until it expires. The next try must come after an hour, not a day."""
 
     def shop_with_add_on(_key):
         return subscriber.local_license.issue("F") + subscriber.local_license.issue("G", days=30)

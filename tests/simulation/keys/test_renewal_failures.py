@@ -47,6 +47,7 @@ def test_refused_key_is_retried_hourly_only_if_application_is_on_trial(
 
 
 def test_license_invalidated_by_clock_correction_is_renewed_within_one_hour(due_subscriber):
+    # Renew now, so that the next regular renewal is a day away.
     unchanged_license = due_subscriber.local_license.issue("F", days=30)
     due_subscriber.shop_handler = lambda _: unchanged_license
     due_subscriber.renew_license()

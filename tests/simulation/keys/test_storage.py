@@ -108,7 +108,10 @@ def test_renewal_by_older_release_resets_backoff_and_refusal_period(active_subsc
 def test_renewal_waits_until_last_day_if_key_file_is_unwritable(
     due_subscriber, monkeypatch, caplog
 ):
-    """Unrecorded requests cannot be rate-limited across processes. The license has 29 days left."""
+    """Unrecorded requests cannot be rate-limited across processes, so renewal is postponed.
+
+    The license starts with 29 days left. It must be renewed exactly once, on its last day.
+    """
     fail_key_file_writes(monkeypatch)
     due_subscriber.jump_clock(28 * DAY_S)
     assert due_subscriber.renew_license() is False
@@ -139,7 +142,7 @@ def test_running_application_stays_licensed_if_key_file_is_unwritable(due_subscr
 
 
 def test_deleted_license_is_restored_if_key_file_is_unwritable(due_subscriber, monkeypatch):
-    # As after an upgrade from release 0.5.0, which stores only the features of a key.
+    # Delete the key's metadata file, as after an upgrade from release 0.5.0, which has none.
     next(
         key_store._find_file(str(due_subscriber.local_license.path)).parent.glob("*.notes")
     ).unlink()
@@ -172,6 +175,7 @@ def test_renewals_are_one_hour_apart_if_key_file_is_unwritable(due_subscriber, m
     fail_key_file_writes(monkeypatch)
     due_subscriber.fail_shop_requests(ActivationRefused("Your card was declined."))
     due_subscriber.jump_clock(40 * DAY_S)
+    # Call every 20 minutes. Only the calls after zero, one and two hours may reach the shop.
     for _ in range(7):
         due_subscriber.renew_license()
         due_subscriber.jump_clock(HOUR_S / 3)
@@ -182,7 +186,9 @@ def test_renewals_are_one_hour_apart_if_key_file_is_unwritable(due_subscriber, m
 def test_deactivation_removes_licenses_renewed_during_disk_failure(
     due_subscriber, disk_failure, days
 ):
+    """Licenses that could not be recorded in the key file must still be removed with their key."""
     app = due_subscriber.start_app()
+    # The 30-day license is renewed twice while the key file is unwritable.
     due_subscriber.advance(65 * DAY_S, step_s=DAY_S)
     disk_failure.undo()
     due_subscriber.advance(days * DAY_S, step_s=DAY_S)

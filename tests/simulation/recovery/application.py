@@ -350,6 +350,7 @@ class ClientApplicationDriver:
 
     def _may_refuse_tls_downgrade(self, handle):
         """Return whether the client may have used TLS, which the settings now disable."""
+        # The counts differ if TLS settings existed at the client's creation, or were written since.
         return not _has_tls(handle.arguments) and handle.tls_writes != self.site.tls_writes
 
     def _require_no_worse(self, check_name, handle, running_result, fresh_result):

@@ -102,9 +102,12 @@ def test_lease_frees_seat_of_removed_feature_and_recovers_when_it_returns(app, s
 
 
 def test_trial_lease_does_not_block_checkout_from_renamed_server(app, site):
+    """A trial lease for a feature that the server lost must not tie the client to the old name."""
+    # Use the server for add-on M. Then remove F from its license, so that F uses the trial.
     assert app.hold_lease("sync keys trial", "M").valid
     site.set_license(server=0, license_name="only add-on")
     assert app.hold_lease("sync keys trial", "F").is_trial
+    # Check M in, which leaves only the trial lease open.
     app.checkin(index=0)
     site.relocate(server=0, renames=True)
     assert call_succeeds(app, "sync keys trial", "add-on")
@@ -205,6 +208,7 @@ def test_usage_follows_redirect(app, site, client_spec):
 
 
 def test_usage_follows_renamed_server_that_lost_leased_feature(app, site):
+    """The server loses an open lease's feature, and is renamed. ``usage`` must still find it."""
     site.add_unreachable_triad_members()
     app.hold_lease("sync keys", "F")
     site.set_license(server=0, license_name="only add-on")
