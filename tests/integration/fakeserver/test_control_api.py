@@ -172,6 +172,7 @@ def test_api_rejects_foreign_origin_or_host_header(control: Control) -> None:
 
 
 def test_control_port_in_use_raises_and_no_thread_leaks(triad: FakeTriad) -> None:
+    """A busy port is reported, and a control server's thread exits when the server is closed."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
         with pytest.raises(FakeTriadError, match=f"Cannot bind control port {port}"):
@@ -182,7 +183,7 @@ def test_control_port_in_use_raises_and_no_thread_leaks(triad: FakeTriad) -> Non
 
 
 def test_control_port_opens_without_reverse_dns_lookup(triad, monkeypatch):
-    """That lookup takes over 30 s on some Macs."""
+    """Starting the control API must not call ``getfqdn``, which takes over 30 s on some Macs."""
     monkeypatch.setattr(socket, "getfqdn", lambda *_: pytest.fail("getfqdn was called"))
     with Control(triad) as control:
         assert call_api(control, "GET", "/faults")[0] == 200

@@ -132,7 +132,9 @@ def test_dashboard_csp_allows_only_its_inline_script_and_style(control: Control)
 def test_control_port_accepts_only_same_origin_browser_requests(
     control: Control, path: str
 ) -> None:
+    """Other websites must not be able to control the triad through the developer's browser."""
     own_origin = f"http://127.0.0.1:{control.port}"
+    # These origins differ in host, port or scheme, or are opaque ("null").
     for origin in (
         "http://evil.example",
         "http://127.0.0.1:1",
@@ -231,7 +233,7 @@ def test_reset_time_is_streamed_even_without_later_events(
 
 
 def test_event_streams_are_limited_and_closing_one_frees_slot(control: Control) -> None:
-    """Each stream uses a thread."""
+    """Each open dashboard uses a thread, so their number must be limited."""
     with ExitStack() as stack:
         streams = [
             stack.enter_context(closing(open_event_stream(control))) for _ in range(MAX_STREAMS)
@@ -252,9 +254,11 @@ def test_event_streams_are_limited_and_closing_one_frees_slot(control: Control) 
 
 
 def test_event_stream_closes_when_unsent_queue_overflows() -> None:
+    """A dashboard that stops reading is disconnected, so that its queue cannot grow forever."""
     stream = EventStream()
     for _ in range(MAX_UNSENT_MESSAGES):
         stream.put(b"data")
+    # A full queue still delivers. Refill it, and then exceed the limit by one message.
     assert next(iter(stream)) == b"data"
     stream.put(b"data")
     stream.put(b"one too many")

@@ -397,6 +397,7 @@ def test_error_in_clock_change_handler_halts_before_next_event(
 
     async def main() -> None:
         async with serve_node(tmp_path, script) as (node, driver, _):
+            # Set the wall clock back to 1970, then submit an event that must never be handled.
             monkeypatch.setattr("fakeserver.runtime.driver.wall_s", lambda: 0.0)
             driver.handle(Expired(features=frozenset()))
             assert (await driver.wait_halted()).exit_code == 1
@@ -422,6 +423,7 @@ def test_due_timer_runs_before_queued_client_requests(tmp_path: Path) -> None:
 
 
 def test_halt_with_reason_sets_exit_code_2(tmp_path: Path) -> None:
+    """A node that halts itself with a reason rejects the current request and exits with 2."""
 
     def script(event: Event) -> Iterable[Effect] | None:
         return [Halt(reason="Not my cluster.")] if is_usage_request(event) else None
@@ -460,7 +462,7 @@ def test_idle_connection_is_closed_after_keep_alive_timeout(
 
 
 def test_reset_connection_is_freed_without_waiting_for_idle_timeout(tmp_path: Path) -> None:
-    """Clients reset their connection whenever they cancel a request."""
+    """Clients reset their connection to cancel a request, which must not leak server memory."""
 
     def live_connections() -> list[HttpConnection]:
         gc.collect()
@@ -637,6 +639,7 @@ def test_server_stops_processing_requests_when_client_does_not_read(tmp_path: Pa
             for _ in range(20):
                 client.send("GET", "/v1/usage")
                 await let_server_run()
+            # The unread 8 MB responses fill the send buffer, so most of the 20 requests wait.
             assert sum(isinstance(event, ClientCall) for event in node.events) <= 2
             client.writer.transport.abort()
 

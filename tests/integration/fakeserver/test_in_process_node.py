@@ -148,6 +148,7 @@ def test_close_releases_thread_ports_and_state_directory(tmp_path: Path) -> None
         triad.wait_until_serving(REQUEST_TIMEOUT_S)
         assert len(fakeserver_thread_names()) == 1
 
+        # Store a checkout for the second triad to load. A frozen node must not block closing.
         request_checkout(triad.primary, checkout_id)
         triad.secondary.pause()
 
@@ -192,7 +193,7 @@ def test_nodes_report_settled_only_once_master_is_elected() -> None:
 
 
 def test_accepted_connections_disable_nagle_algorithm() -> None:
-    """It would delay messages between nodes by 40 ms."""
+    """Without TCP_NODELAY, Nagle's algorithm would delay messages between nodes by 40 ms."""
 
     async def is_nagle_enabled() -> bool:
         nagle_enabled: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
@@ -287,6 +288,7 @@ def test_closed_triad_rejects_restart_and_frees_ports() -> None:
     for node in triad.nodes:
         with pytest.raises(FakeTriadError, match="is closed"):
             node.restart()
+        # Killing a closed node is harmless, and its port can be bound again.
         node.kill()
         bind_socket(node.host, node.port).close()
 

@@ -276,6 +276,7 @@ def test_mismatched_server_line_order_falls_back_to_alphabetical(
     ) as triad:
         triad.wait_until_serving(15.0)
         for node in triad.nodes:
+            # Strip each line's time and vendor.
             messages = [line.split(" ", 2)[2] for line in node.log_lines()]
             assert messages[1:3] == [
                 "License File SERVER line order mismatch.",
@@ -353,6 +354,7 @@ def test_usage_lists_held_feature_missing_from_new_masters_license(
             pools = client.usage()
     summary = [(pool.feature, pool.total, pool.in_use, len(pool.holders)) for pool in pools]
 
+    # Y has no seats in the new master's license, but still has its holder.
     assert summary == [("X", 2, 0, 0), ("Y", 0, 1, 1)]
 
 

@@ -103,7 +103,10 @@ def test_malformed_http_gets_bad_request_problem(triad: FakeTriad, content: byte
 
 
 def test_bytes_after_final_request_on_connection_are_ignored() -> None:
-    """Some HTTP/1.0 clients send an empty line after the body (RFC 9112, 2.2 and 9.6)."""
+    """A stray empty line must not abort a pending request on a non-persistent connection.
+
+    Some HTTP/1.0 clients send one after the body (RFC 9112, 2.2 and 9.6).
+    """
     request_template = (
         b"PUT /v1/checkouts/00000000-0000-4000-8000-%012d %bprefer: wait=10\r\ncontent-length:"
         b" %d\r\n\r\n%b"
@@ -125,6 +128,7 @@ def test_bytes_after_final_request_on_connection_are_ignored() -> None:
             client.sendall(b"\r\n")
 
         assert node.status() is not None
+        # A second node gives the primary a quorum, so both checkouts are granted.
         triad.secondary.restart()
         for client in clients:
             assert client.recv(65536).startswith(b"HTTP/1.1 201 ")

@@ -187,6 +187,7 @@ def test_repeated_403_reports_auth_failure_once() -> None:
         async with open_link(peer) as link:
             for number in range(4):
                 link.send(b"%d" % number)
+                # Message 1 gets the first 403. The second 403 must not be reported again.
                 if number == 1:
                     await link.wait_idle()
                     assert link.auth_failures == [peer.address]
@@ -275,6 +276,7 @@ def test_client_reconnects_when_peer_closes_keep_alive_connection() -> None:
 
 
 def test_message_is_dropped_after_one_failed_retry() -> None:
+    """The peer disconnects on both attempts to send message 2, so the client moves on to 3."""
     peer = ScriptedPeer(echo, disconnect, disconnect)
 
     async def main() -> None:

@@ -145,6 +145,7 @@ def test_cache_resets_and_reuses_triad_with_same_settings(cache: TriadCache) -> 
     settings: dict[str, Any] = {"features": {"X": 2}}
     triad = cache.fresh(settings)
     pids = [node.pid for node in triad.nodes]
+    # Leave a held seat, a frozen node and a fault for the reset to clear.
     assert request_checkout(triad.primary, str(uuid.uuid4()))[0] == 201
 
     triad.tertiary.pause()
@@ -155,6 +156,7 @@ def test_cache_resets_and_reuses_triad_with_same_settings(cache: TriadCache) -> 
     assert count_seats_in_use(triad) == 0
     assert [node.faults for node in triad.nodes] == [(), (), ()]
 
+    # A killed node is restarted too.
     triad.primary.kill()
     assert cache.fresh(settings) is triad
     assert [node.state for node in triad.nodes] == ["master", "standby", "standby"]
@@ -165,6 +167,7 @@ def test_cache_resets_and_reuses_triad_with_same_settings(cache: TriadCache) -> 
 def test_cache_replaces_closed_triad_and_evicts_oldest(cache: TriadCache) -> None:
     first = cache.fresh({"features": {"X": 1}})
     first.close()
+    # Request the closed triad's settings again, then enough others to exceed the cache's limit.
     triads = [cache.fresh({"features": {"X": seats}}) for seats in range(1, CACHE_LIMIT + 2)]
     assert triads[0] is not first
     assert [triad.is_open for triad in triads] == [False] + [True] * CACHE_LIMIT
@@ -332,6 +335,7 @@ def test_legacy_module_loads_plugin_alone_or_with_other_names(tmp_path, plugins,
 @pytest.mark.real
 @pytest.mark.parametrize("directory", [".", "tests"])
 def test_shadowed_fakeserver_package_fails_only_tests_using_triad(tmp_path, directory):
+    """A project's own ``fakeserver.py`` must break only the inner test that needs a triad."""
     (tmp_path / "tests").mkdir()
     (tmp_path / directory / "fakeserver.py").write_text("Server = 1")
     (tmp_path / "tests" / "test_it.py").write_text(
@@ -547,7 +551,11 @@ def test_triad_is_reused_only_if_external_process_has_checked_in(cache, checks_i
 @linux_only
 @pytest.mark.real
 def test_oldest_retired_triad_is_closed_but_its_port_stays_reserved(cache):
-    """A test that leaks a thread retires its triad, since the thread might still connect to it."""
+    """A triad whose test leaks a thread is retired: it keeps running, but is not reused.
+
+    Beyond MAX_RETIRED_TRIADS, the oldest is closed. Its port stays bound, so that the leaked thread
+    cannot reach another test's triad there.
+    """
     triads = []
     finished = threading.Event()
     for _ in range(MAX_RETIRED_TRIADS + 2):
@@ -556,6 +564,7 @@ def test_oldest_retired_triad_is_closed_but_its_port_stays_reserved(cache):
             triads.append(previous_test.triad)
     finished.set()
 
+    # The last triad is not retired until the cache tries to reuse it.
     assert [triad.is_open for triad in triads] == [False] + [True] * (MAX_RETIRED_TRIADS + 1)
     with socket.socket() as sock, pytest.raises(OSError, match="in use"):
         sock.bind((triads[0].primary.host, triads[0].primary.port))

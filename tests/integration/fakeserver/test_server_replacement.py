@@ -83,7 +83,8 @@ def test_borrowed_seats_and_cluster_id_survive_server_replacement(tmp_path, stat
             assert usage["features"][0]["in_use"] == 3
 
 
-def test_state_dir_is_reused_only_by_same_node_with_two_common_servers(tmp_path):
+def test_node_reuses_its_state_dir_only_if_two_servers_are_unchanged(tmp_path):
+    """Replacing one server changes the default directory, but a node must find its old state."""
     previous_dir = tmp_path / "old" / "primary"
     default_dir = tmp_path / "new" / "primary"
     record_servers(previous_dir, "1@a", ["1@a", "1@b", "1@c"])

@@ -137,7 +137,10 @@ def test_nodes_with_different_cas_log_tls_failure(tmp_path: Path) -> None:
 def test_nodes_require_licensed_server_key_and_client_verifies_it(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Follows the steps of docs/explanation/security.md."""
+    """A node starts only with the key on its SERVER line, and a verifying client accepts it.
+
+    The keys and the signed license are created as in docs/explanation/security.md.
+    """
     monkeypatch.setenv("FAKESERVER_SECRET", "the same for all three")
     for name in ("publisher", *ROLES):
         assert cli.main(["license", "keygen", f"{tmp_path / name}.pem"]) == 0

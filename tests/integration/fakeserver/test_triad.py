@@ -317,6 +317,7 @@ def test_seat_survives_graceful_stop_and_lone_node_refuses_to_serve() -> None:
 
 @pytest.mark.parametrize("in_process", [False, True], ids=["processes", "in_process"])
 def test_stopping_node_is_always_reported_as_standby_or_down(in_process: bool) -> None:  # noqa: FBT001
+    """Querying a standby while another thread stops it must not raise or show another state."""
     with (
         FakeTriad(in_process=in_process, heartbeat_s=SLOW_HEARTBEAT_S) as triad,
         ThreadPoolExecutor(1) as pool,
@@ -477,6 +478,7 @@ def test_invalid_triad_arguments_raise_value_error(arguments: dict[str, Any], me
 
 
 def test_missing_dependency_error_gives_pip_command() -> None:
+    # Without site-packages, the third-party dependency h11 cannot be imported.
     program = (
         "import sys; sys.path[:] = [p for p in sys.path if 'site-packages' not in p] +"
         f" [{str(ROOT)!r}]; from fakeserver import *; FakeTriad().__enter__()"

@@ -166,6 +166,7 @@ def test_page_option_opens_browser_if_available(
 @pytest.mark.long
 def test_palclient_triad_reports_options_error_at_start_and_reread(tmp_path: Path) -> None:
     options = tmp_path / "options"
+    # Line 2 is invalid: "many" is not a number.
     options.write_text("EXCLUDE X USER ann\nMAX many X USER bob\n", encoding="ascii")
     with start_palclient_triad("--feature", "X=1", "--options", str(options)) as process:
         _, err = process.communicate("reread\nquit\n", timeout=WAIT_TIMEOUT_S)

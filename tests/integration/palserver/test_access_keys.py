@@ -71,6 +71,7 @@ def test_key_rotation_keeps_leases_and_rejects_empty_key_file(server, keys_file)
     checkout_id = (
         server.start("--access-keys", keys_file).checkout(headers=bearer_header(OLD_KEY)).body["id"]
     )
+    # An empty file is rejected, so the old key is still required and still valid.
     keys_file.write_text("")
     assert server.run_command("reread").returncode == 2
     assert server.checkout().status == 401
@@ -151,6 +152,6 @@ def test_key_passed_instead_of_file_name_is_not_echoed(server, flags):
 
 
 def test_error_names_missing_key_file(server, tmp_path):
-    """These names are as long as a key, but must not be masked like one."""
+    """Errors mask arguments that look like keys, but must still show a long file name."""
     for name in ("the-keys-of-the-office.txt", tmp_path / "the-keys-of-the-office"):
         assert f"{name}: cannot be read" in server.start_expecting_error("--access-keys", name)

@@ -108,6 +108,7 @@ def test_overview_hides_usage_without_access_key_or_login(server, admin, tmp_pat
     server.start("--access-keys", tmp_path / "keys")
     server.checkout(feature="SKETCH", user="zoe", headers={"Authorization": f"Bearer {key}"})
     assert server.checkout(feature="SKETCH", user="stranger").status == 401
+    # An anonymous visitor sees no user or feature. The access key or a login reveals them.
     assert not re.search("zoe|SKETCH", admin.get().body)
     assert "zoe" in ConsoleClient(server, Authorization=f"Bearer {key}").get_text()
 
@@ -289,6 +290,7 @@ def test_holders_are_sortable_but_by_address_only_after_login(server, admin):
     assert user_order("host") == "132"
     assert user_order("-seats") == "312"
     assert user_order("age") == "132"
+    # Before a login, sorting by address is ignored like an unknown column.
     assert user_order("address") == checkout_order
     assert user_order("nonsense") == checkout_order
 

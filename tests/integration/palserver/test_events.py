@@ -135,6 +135,7 @@ def test_repeated_denial_is_listed_immediately_with_latest_cause(server):
 def test_events_command_lists_all_events_across_pages(server):
     server.start(clock_offset_s=0).checkout()
     assert len(read_events(server)) == 1
+    # Insert more events than fit on one page, all dated before ann's checkout.
     with closing(sqlite3.connect(server.state_dir / "events.db")) as db, db:
         rows = [(10**15 + n, "checkout", "F", f"u{n}", "h", "", 1, "") for n in range(10_500)]
         db.executemany("INSERT INTO events VALUES (?, ?, ?, ?, ?, ?, ?, ?)", rows)
@@ -143,6 +144,7 @@ def test_events_command_lists_all_events_across_pages(server):
 
 @pytest.mark.parametrize("is_newer", [False, True])
 def test_unusable_event_database_warns_without_blocking_checkouts(server, is_newer):
+    """The database is either from a newer release (``is_newer``) or corrupt."""
     server.state_dir.mkdir()
     path = server.state_dir / "events.db"
     if is_newer:
@@ -183,7 +185,10 @@ def test_events_are_buffered_while_disk_is_nearly_full(server):
 
 @needs_linux("any bytes in the name of a file")
 def test_denial_event_can_cite_non_utf8_file_name(server):
-    """Unpacking a ZIP archive from Windows can produce such a name."""
+    """Citing a license file with a non-UTF-8 name must not break the event log or the server.
+
+    Unpacking a ZIP archive from Windows can produce such a name.
+    """
     license_file = server.license_file.with_name("B\udcfcro.lic")
     license_file.write_text(f"INCREMENT G {server.vendor} 1.0 permanent 1 SIGN=01\n")
     assert (
@@ -208,6 +213,7 @@ def test_idle_timeout_is_recorded_as_idle_event(server):
 
 
 def test_checkin_with_malformed_idle_list_is_recorded_as_normal_return(server):
+    """The ``idle`` field should list checkout IDs. Other values must not fail the check-in."""
     server.options_file.write_text("TIMEOUT F 1\n")
     server.start()
     checkout_id = server.checkout().body["id"]

@@ -93,7 +93,11 @@ def test_init_warns_of_randomized_mac_address(tmp_path, monkeypatch, capsys):
 
 
 def test_init_works_without_network_adapter_or_local_name(tmp_path, monkeypatch, capsys):
-    """The name may belong to a router that forwards the port."""
+    """Without a MAC address, the host name serves as host ID.
+
+    A ``--name`` that is not a local address may belong to a router that forwards the port, so
+    ``init`` suggests listening on all addresses.
+    """
     monkeypatch.setattr(init, "machine_ids", tuple)
     monkeypatch.setattr(init, "resolve_local_addresses", lambda _: [])
     assert main(["init", str(tmp_path), "--name", "lic1"]) == 0

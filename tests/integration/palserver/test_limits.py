@@ -26,7 +26,7 @@ def is_closed(connection, data=b""):
 
 
 def test_request_timeout_closes_slow_connections_but_not_keep_alive_ones(server):
-    """Trickling single bytes must not extend the timeout."""
+    """Incomplete requests time out, even if bytes trickle in. Idle keep-alive connections stay."""
     server.start(clock_offset_s=0).exec_python(f"{CONNECTIONS_MODULE}.REQUEST_TIMEOUT_S = 0.5")
     with ExitStack() as stack:
         keep_alive = stack.enter_context(server.connect())
@@ -49,6 +49,7 @@ def test_oversized_headers_bodies_and_pipelines_are_rejected(server):
     assert server.checkout(headers={"X": "x" * 17_000}).problem == "bad-request"
     # Content-Length alone triggers the rejection; no body is sent.
     assert server.request("POST", "/v1/renewals", headers={"Content-Length": 10**10}).status == 413
+    # Pipelining 1,000 requests at a time gets the connection closed.
     with server.connect() as connection:
         wait_until(lambda: is_closed(connection, STATUS_REQUEST * 1000), "the connection is closed")
 

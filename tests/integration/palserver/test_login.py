@@ -58,7 +58,7 @@ def test_login_is_possible_only_after_valid_password_is_set(server):
 
     # The password file, the events and the debug log do not contain the plain password.
     stored = b"".join(path.read_bytes() for path in server.state_dir.glob("[ped]*"))
-    assert b"battery" not in stored
+    assert b"battery" not in stored  # A word of PASSWORD.
     assert json.loads((server.state_dir / "password.json").read_text())["version"] == 1
 
 
@@ -72,6 +72,7 @@ def test_logout_expiry_and_password_change_invalidate_session(server, admin):
     assert admin.post("/console/logout", **hidden_fields(admin.get())).status == 303
     assert not client_with_same_cookie.is_logged_in
 
+    # A session also ends after 12 hours, or when the password is set again or removed.
     for invalidate_session in (
         lambda: server.exec_python("clock_offset_s += 13 * 3600"),
         lambda: set_password(server, fast_hash=True),
@@ -81,6 +82,7 @@ def test_logout_expiry_and_password_change_invalidate_session(server, admin):
         assert admin.is_logged_in
         invalidate_session()
         assert not admin.is_logged_in
+    # The password has been removed, so nobody can log in.
     assert admin.log_in().status == 401
 
 
@@ -112,6 +114,7 @@ def test_login_without_tls_is_allowed_only_from_local_machine(server, admin):
         assert visitor.is_logged_in is False, headers
         assert visitor.log_in().status == 403, headers
         assert 'name="password"' not in visitor.get("/console/login").body
+    # IPv6 loopback is local too, and a trusted proxy may report that a visitor uses HTTPS.
     assert ConsoleClient(server, Host=f"[::1]:{server.port}").log_in().status == 303
 
     proxied = ConsoleClient(server, Host="lic.example", X_Forwarded_Proto="https").log_in()
@@ -220,6 +223,7 @@ def test_lockout_doubles_up_to_15_minutes(monkeypatch):
     throttle = LoginThrottle()
     waits = []
     monkeypatch.setattr(clock, "elapsed_s", lambda: now[0])
+    # try_attempt() returns the seconds to wait, or 0 if allowed. Wait out each lockout.
     for _ in range(22):
         waits.append(throttle.try_attempt("192.0.2.7"))
         now[0] += waits[-1]
@@ -227,6 +231,7 @@ def test_lockout_doubles_up_to_15_minutes(monkeypatch):
 
 
 def test_global_login_limit_exempts_local_client():
+    """Remote addresses share 30 attempts per minute, but cannot lock out a local login."""
     throttle = LoginThrottle()
     # try_attempt() returns the seconds to wait, or 0 if the attempt is allowed.
     assert sum(not throttle.try_attempt(f"2001:db8::{n}") for n in range(100)) == 30

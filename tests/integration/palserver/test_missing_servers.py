@@ -101,8 +101,10 @@ def test_prober_tracks_standalone_server_only_if_features_overlap(server):
 
 
 def test_status_probe_reports_public_key_of_signing_server(server, tmp_path):
+    """A probe must return the host ID and key that identify the server on its SERVER line."""
     assert main(["init", str(tmp_path / "keys"), "--name", HOST]) == 0
     key = Server.from_request(tmp_path / "keys" / f"request-{HOST}.json").key
+    # Append the key to the first line, which is the SERVER line.
     server.license_file.write_text(
         server.license_file.read_text().replace("\n", f" KEY={key}\n", 1)
     )

@@ -38,6 +38,7 @@ def test_metrics_omit_names_chosen_by_clients(server):
 
 
 def test_all_exported_metrics_are_documented(server):
+    # Cause a grant, a queued request and a denial, so that their metrics are exported.
     server.start().checkout(count=3)
     server.checkout(queue=True)
     server.checkout()

@@ -150,6 +150,7 @@ def test_only_clients_beyond_connection_limit_must_reconnect(server, tmp_path, h
             assert response.status == 200
             if response.will_close:
                 del open_connections[client_number]
+    # Clients 0 to 4 keep their connections. Only 5 and 6 reconnect in the later rounds.
     assert connect_log == [*range(7), 5, 6, 5, 6]
     server.wait_for_log("--max-connections")
 

@@ -84,5 +84,6 @@ def test_remove_accepts_user_at_host_and_user_name_containing_at_sign(server, ru
     ids = [server.checkout(user=user, host=host).body["id"] for user, host in users]
     assert run_command("remove", "F", "ann@pc1") == (0, "Removed ann@pc1: 1 seat of F\n")
     assert list(map(server.renews, ids)) == [False, True, True]
+    # This "@" is part of the user name. The last command fails, since ann has no seat on pc9.
     assert run_command("remove", "F", "bo@corp.example").exit_code == 0
     assert run_command("remove", "F", "ann@pc9").exit_code == 1

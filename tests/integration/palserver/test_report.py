@@ -12,7 +12,11 @@ pytestmark = pytest.mark.real
 
 
 def test_report_totals_survive_kill_and_are_readable_without_server(server):
-    """ann holds two seats for 10 hours. bob's two checkouts share one, still held after 30."""
+    """Usage from before and after a kill adds up, and can be reported while the server is down.
+
+    ann holds two seats for 10 hours. bob's two checkouts share one seat (DUP_GROUP) for 30 hours.
+    eve is denied.
+    """
     server.write_license(F="permanent 3 DUP_GROUP=U")
     server.start("--ttl", DAY_S, clock_offset_s=0)
     ann_checkout_id = server.checkout(count=2).body["id"]
@@ -20,6 +24,7 @@ def test_report_totals_survive_kill_and_are_readable_without_server(server):
 
     server.exec_python("clock_offset_s = 36_000")
     server.checkin(ann_checkout_id)
+    # The report also flushes the buffered history before the kill.
     assert "eve" in server.run_command("report").stdout
 
     server.kill()
@@ -108,10 +113,12 @@ def test_report_escapes_user_and_feature_names_in_every_format(server, tmp_path)
 
     with open(tmp_path / "csv", encoding="utf-8-sig", newline="") as file:
         cells = {cell for row in csv.reader(file) for cell in row}
+    # In CSV, an apostrophe disarms names that start like a formula.
     assert cells >= {users[0], f"'{users[1]}", users[2], f"'{feature}"}
 
     page = ParsedHtml((tmp_path / "html").read_text("utf-8"))
     assert page.texts >= {*users, feature}
+    # The chart's own tags are present, but not those from the names.
     assert page.tags & {"img", "script", "svg", "rect"} == {"svg", "rect"}
 
 

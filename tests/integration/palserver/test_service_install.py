@@ -54,13 +54,14 @@ def test_install_creates_account_and_makes_it_owner_of_server_key(server, unit_d
 @needs_root
 @pytest.mark.usefixtures("unit_dir")
 def test_failed_install_names_file_that_account_cannot_read(server, monkeypatch, capsys):
-    """This happens if the server was unpacked in root's home directory."""
+    """The license is in a directory that only root can enter, such as root's home directory."""
 
     def systemctl(verb, *_):
         if verb == "restart":
             raise PalError("It has failed.")
 
     monkeypatch.setattr(systemd, "_systemctl", systemctl)
+    # The installer also checks its executable, so use one that every account can read.
     monkeypatch.setattr("sys.executable", "/bin/sh")
     server.license_file.parent.chmod(0o700)
     assert (
@@ -110,6 +111,7 @@ def test_install_succeeds_with_warning_if_server_key_is_missing(server, capsys):
 @pytest.mark.usefixtures("unit_dir")
 def test_install_warns_if_account_cannot_read_server_key(server, monkeypatch, capsys):
     """Another user (UID 990) ran ``init``, so root can read the key but the service cannot."""
+    # The installer also checks its executable, so use one that every account can read.
     monkeypatch.setattr("sys.executable", "/bin/sh")
     with unprivileged_directory() as directory:
         server.license_file = directory / "license.dat"

@@ -82,7 +82,7 @@ def test_default_start_has_flexnet_log_and_private_persistent_state(server):
 
 
 def test_server_runs_on_worker_thread_and_stops_from_another(server):
-    """The Windows service runs it this way."""
+    """The Windows service runs the server off the main thread, and stops it with ``stop()``."""
     ready = threading.Event()
     license_server = LicenseServer(
         Settings(license=server.license_file, state_dir=server.state_dir), ready.set
@@ -95,6 +95,7 @@ def test_server_runs_on_worker_thread_and_stops_from_another(server):
         finally:
             license_server.stop()
         future.result(WAIT_TIMEOUT_S)
+    # A new server process can take over the port and the state, including the checkout.
     assert server.start().pool()["in_use"] == 1
 
 
@@ -319,6 +320,7 @@ def test_uninstall_removes_palserver_unit_but_refuses_unrelated_unit(server, tmp
     assert str(server.license_file) in (tmp_path / "palserver.service").read_text()
     assert server_cli.main(["service", "--uninstall"]) == 0
 
+    # A unit that palserver did not install must be neither disabled nor deleted.
     (tmp_path / "mail.service").write_text("[Service]\n")
     assert server_cli.main(["service", "--uninstall", "--name", "mail"]) == 2
     assert calls == ["daemon-reload", "enable", "restart", "disable", "daemon-reload"]

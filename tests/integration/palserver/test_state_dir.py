@@ -29,6 +29,7 @@ def test_logs_rotate_and_old_history_is_pruned_after_long_uptime(server):
         "palserver.state_dir.debug_log.MAX_FILE_BYTES = 200; clock_offset_s += 2 * 86_400"
     )
     server.wait_for_log('IN: "F" early')
+    # Simulate 360 days of use. Only the current log and nine backups may remain.
     for _ in range(36):
         server.exec_python(f"clock_offset_s += {10 * DAY_S}")
         server.checkin(server.checkout().body["id"])
@@ -36,7 +37,7 @@ def test_logs_rotate_and_old_history_is_pruned_after_long_uptime(server):
     assert len(logs) == 10
     assert max(path.stat().st_size for path in logs) < 400
 
-    # The first user is still in the history after 362 days, but not after 407.
+    # History is retained for 400 days, so the first user is listed after 362, but not after 407.
     assert "early" in server.run_command("report").stdout
     server.exec_python(f"clock_offset_s += {45 * DAY_S}")
     assert "early" not in server.run_command("report").stdout
@@ -88,7 +89,7 @@ def test_client_error_blames_full_disk_instead_of_quorum(server):
 
 @needs_posix("SIGHUP, and moving an open file")
 def test_sighup_reopens_debug_log(server):
-    """logrotate relies on this."""
+    """After logrotate moves the log and sends SIGHUP, new lines must go to a new file."""
     log = server.start().state_dir / "debug.log"
     log.rename(moved := log.with_name("moved.log"))
     server.process.send_signal(signal.SIGHUP)

@@ -24,6 +24,7 @@ def test_seats_are_granted_while_stderr_is_blocked(server):
         stderr=subprocess.PIPE,
     ) as process:
         try:
+            # Stop reading stderr after startup, then fill its pipe by logging long user names.
             assert any(b"listens on" in line for line in process.stderr)
             users = [uuid.uuid4().hex * 7 for _ in range(200)]
             for user in users:

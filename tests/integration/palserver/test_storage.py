@@ -59,6 +59,7 @@ def test_kills_under_load_neither_lose_nor_over_issue_seats(server, kills):
     counts = kill_under_load(server, kills)
     assert counts["over-issued"] == 0
     assert counts["lost"] == 0
+    # The run must have made grants, and verified them after restarts.
     assert min(counts["granted"], counts["checked"]) >= kills
 
 
@@ -158,7 +159,10 @@ CORRUPTIONS = {
 @pytest.mark.slow
 @pytest.mark.parametrize("corruption", CORRUPTIONS)
 def test_corrupt_seat_database_prevents_start_until_deleted(server, corruption):
-    """The second attempt must fail too, because service managers restart automatically."""
+    """A damaged database must not be replaced silently, which would lose borrowed seats.
+
+    The second start must fail too, because service managers restart automatically.
+    """
     server.start().checkout(for_s=3600)
     server.run_command("report")
     server.kill()

@@ -94,7 +94,7 @@ def test_server_warns_while_files_on_disk_are_invalid_or_need_restart(
 
 
 def test_missing_options_file_warns_until_restored_or_reread_is_forced(server, run_command):
-    """The warning also survives a restart."""
+    """Losing the options file would lift all access rules, so the warning survives a restart."""
     server.options_file.write_text("EXCLUDE F USER bob\n")
     server.start().options_file.rename(moved_file := server.options_file.with_name("rules.old"))
     warning = f"{server.options_file.name} is missing or empty"
@@ -143,9 +143,7 @@ def test_missing_server_key_and_signature_warn_but_seats_are_granted(server):
         signed_license_text(server, "FEATURE F 1.0 permanent 3").partition(" \\")[0]
     )
     assert server.start().checkout().status == 201
-    assert all(
-        arguments in read_warnings(server) for arguments in ("Add --server-key", "F is not signed")
-    )
+    assert all(text in read_warnings(server) for text in ("Add --server-key", "F is not signed"))
     assert "has no signature. palserver will serve" in server.log
 
 

@@ -39,6 +39,7 @@ def test_exception_in_log_or_history_writer_does_not_block_checkouts(server, own
     # The pool has three seats.
     assert [server.checkout().status for _ in range(3)] == [201, 201, 409]
 
+    # Failures to write the history or the events also appear as a status warning.
     if "debug_log" not in owner:
         assert "history" in [warning["kind"] for warning in server.status()["warnings"]]
     assert server.log.count(WRITE_ERROR_WARNING) == 1

@@ -37,6 +37,7 @@ def test_checkout_is_idempotent(master):
     assert first.status == 201
     assert repeated.status == 200
     assert repeated.body == first.body
+    # The grant echoes the nonce, and requests a renewal every third of the TTL.
     assert [first.body[name] for name in ("nonce", "ttl_s", "renew_s")] == ["n", TTL_S, TTL_S / 3]
 
     # Reusing the ID for a different request is an error.

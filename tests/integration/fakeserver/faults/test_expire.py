@@ -21,12 +21,12 @@ def test_expire_denies_new_checkouts_but_keeps_existing_leases(triad: FakeTriad)
     status, problem = request_checkout(triad.primary)
     assert status == 403
     assert problem["type"] == "urn:palclient:problem:expired"
-    assert problem["code"] == -10
+    assert problem["code"] == -10  # The FLEXnet error number for an expired license.
     # The existing checkout can still be repeated, and renewed for the full TTL.
     assert request_checkout(triad.primary, checkout_id)[0] == 200
 
     _, renewal = request_node(triad.primary, "POST", "/v1/renewals", {"ids": [checkout_id]})
-    assert renewal["results"][checkout_id]["ttl_s"] == 30.0
+    assert renewal["results"][checkout_id]["ttl_s"] == 30.0  # The fixture's TTL.
 
     # The same holds after a failover.
     term = triad.primary.term

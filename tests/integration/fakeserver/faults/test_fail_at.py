@@ -192,6 +192,7 @@ def test_heal_and_restart_both_disarm_failpoint(triad: FakeTriad) -> None:
     triad.tertiary.fail_at("before_persist")
     triad.tertiary.restart()
     assert triad.tertiary.faults == ()
+    # The restarted node has not crashed, so waiting for its exit times out.
     with pytest.raises(FakeTriadError, match="The tertiary is still running after 0 s"):
         triad.tertiary.wait_down(0)
 

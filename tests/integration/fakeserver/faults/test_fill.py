@@ -22,9 +22,10 @@ def test_filled_pool_stays_full_across_failover_until_healed(triad: FakeTriad) -
     triad.fill("X")
     status, problem = request_checkout(triad.primary)
     assert status == 409
-    assert problem["code"] == -4
+    assert problem["code"] == -4  # The FLEXnet error number for a full pool.
     assert problem["in_use"] == 5
     assert problem["total"] == 5
+    # Other features are unaffected.
     assert request_checkout(triad.primary, feature="Y")[0] == 201
 
     term = triad.primary.term

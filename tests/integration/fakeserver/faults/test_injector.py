@@ -86,9 +86,11 @@ def test_faults_combine_and_can_be_healed_separately(triad: FakeTriad) -> None:
 
 
 def test_reset_clears_state_but_keeps_cluster_id_and_processes(triad: FakeTriad) -> None:
+    """A reset removes checkouts, faults and the journal, without restarting any node."""
     checkout_id = str(uuid.uuid4())
     first_grant = request_checkout(triad.primary, checkout_id)[1]
     pids = [node.pid for node in triad.nodes]
+    # Leave behind a checked-in ID, a held seat, cut links, a fault and a frozen node.
     assert request_node(triad.primary, "DELETE", f"/v1/checkouts/{checkout_id}")[0] == 200
     assert request_checkout(triad.primary)[0] == 201
 

@@ -14,6 +14,7 @@ pytestmark = pytest.mark.real
 
 
 def test_stale_master_serves_in_old_term_without_storing_grants(triad: FakeTriad) -> None:
+    """The fault makes a standby fake successful responses, as a deposed master would send them."""
     triad.secondary.stale_master()
     node_status = request_node(triad.secondary, "GET", "/v1/status")[1]
     assert node_status["state"] == "master"

@@ -196,6 +196,7 @@ def test_loop_time_is_constant_within_step() -> None:
 
 
 def test_busy_loop_suspends_and_resumes_immediately() -> None:
+    """Even a loop that always has work must stop when suspended, and continue when resumed."""
     steps: list[int] = []
     steps_at_suspend: list[int] = []
     started = threading.Event()

@@ -16,6 +16,7 @@ from fakeserver.backends.subprocess_node import SubprocessNode
 def test_cleanup_does_not_close_pipe_during_concurrent_read(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    """Cleanup on another thread must wait until ``receive`` has read the node's response."""
     reader, writer = os.pipe()
     stdout = open(reader, "rb")  # noqa: SIM115 - the node closes it
     unused: Any = None

@@ -93,6 +93,7 @@ def test_restarted_voter_does_not_elect_second_master() -> None:
     It must still deny the secondary its vote until that lease has expired.
     """
     triad = start_triad()
+    # Cut the primary off from the secondary, and later from the tertiary while that restarts.
     triad.cut_link(PRIMARY, SECONDARY)
     triad.advance(FAILOVER_S - 0.02)
     triad.crash(TERTIARY)
@@ -108,6 +109,7 @@ def test_restarted_voter_does_not_elect_second_master() -> None:
 
 def test_vote_is_persisted_across_restart() -> None:
     triad = start_triad()
+    # In the failover, the tertiary votes for the secondary in term 2.
     triad.crash(PRIMARY)
     triad.advance_until_serving(1.0)
     triad.crash(TERTIARY)
@@ -253,6 +255,7 @@ def test_election_waits_for_lease_expiry_if_voter_lost_records() -> None:
 def test_lost_records_still_delay_election_after_second_restart() -> None:
     """A node that lost records must not vote until the leases in them have expired."""
     triad = start_triad()
+    # The secondary will need the vote of the tertiary, which restarts with its records lost.
     triad.isolate(SECONDARY)
     triad.crash(PRIMARY)
     triad.crash(TERTIARY)
@@ -349,6 +352,7 @@ def test_messages_with_implausibly_high_term_are_ignored(*, claims_to_lead: bool
     triad.advance_until_serving(1)
     triad.advance(0.5)
 
+    # Send forged heartbeats and vote requests that mention term 2**53.
     for term in (1, 2**53):
         heartbeat = Heartbeat(
             sender=SECONDARY,
@@ -368,6 +372,7 @@ def test_messages_with_implausibly_high_term_are_ignored(*, claims_to_lead: bool
     assert triad.node(TERTIARY)._replica.ballot.term == 1
     assert triad.status(TERTIARY)["term"] == 1
 
+    # A later election still succeeds.
     triad.crash(PRIMARY)
     assert triad.advance_until_serving(5) is SECONDARY
 
@@ -517,6 +522,7 @@ def test_primary_wins_first_election_without_link_to_secondary(head_start_s: flo
 def test_primary_is_elected_after_full_partition_heals() -> None:
     """Although it was the last master, the secondary gives the primary a head start."""
     triad = start_triad(primary_is_master=False)
+    # Make the secondary master, then cut all links until no node serves.
     triad.crash(PRIMARY)
     triad.advance_until_serving(1.0)
     triad.start(PRIMARY)

@@ -121,6 +121,7 @@ def test_transfer_fails_if_sender_dropped_snapshot_or_restarted(master: DurableS
     sender.drop_unused(before=0.0)
     assert sender.handle_request(next_chunk_request(fetcher), now=0.0).accepted
     sender.drop_unused(before=0.1)
+    # A new sender stands in for one that has restarted.
     for sender_without_snapshot in (sender, SnapshotSender(master, chunk_size=3)):
         response = sender_without_snapshot.handle_request(next_chunk_request(fetcher), now=0.0)
         assert not fetcher.is_usable(response)

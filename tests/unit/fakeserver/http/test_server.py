@@ -203,7 +203,10 @@ def test_routing_decodes_path_and_ignores_query() -> None:
 
 @pytest.mark.parametrize("extra_header", ["", "|te: trailers"])
 def test_graceful_shutdown_completes_pending_requests(extra_header: str) -> None:
-    """Meanwhile, idle connections are closed and new ones are refused."""
+    """Shutdown waits for a pending request, but closes idle connections and refuses new ones.
+
+    ``extra_header`` selects the fast-path parser or h11.
+    """
 
     async def shut_down_with_busy_and_idle_clients() -> None:
         async with running_server(endpoint := StubEndpoint()) as (server, connect):

@@ -196,10 +196,14 @@ def test_long_polled_renewal_is_served_after_failover() -> None:
     assert triad.responses[token].status == 200
 
 
-def test_long_poll_finishes_when_previous_master_reappears() -> None:
-    """The queue saw this master before the request arrived, but must still treat it as news."""
+def test_long_poll_is_redirected_when_previous_master_reappears() -> None:
+    """A request that arrives while no master is known must be redirected once one is known.
+
+    ``pop_finished`` skips its scan if the master is unchanged, which must not apply here.
+    """
     long_polls = LongPollQueue()
     known_master = MasterRedirectInfo(master=SECONDARY, master_term=3, quorum=True, retry_s=0.1)
+    # Let the queue record this master before the request arrives.
     long_polls.pop_finished(known_master, now=0.0)
     call = ClientCall(token=1, request=CHECKOUT, park_s=5)
     rejection = long_polls.enqueue_or_reject(call, NO_MASTER, now=1.0)

@@ -131,6 +131,7 @@ def start_triad(*, primary_is_master: bool = True, chunk_size: int = 500) -> InM
 def test_failover_transfers_and_rewrites_no_records() -> None:
     """The cost of an election must not depend on the size of the seat table."""
     triad = start_triad()
+    # Fill the table with held seats and check-in records, then record all messages and writes.
     triad.send_request(
         PRIMARY, Checkout(id="a", feature="RISK", version="0", count=2, holder=HOLDER)
     )

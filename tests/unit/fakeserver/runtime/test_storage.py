@@ -139,7 +139,7 @@ def test_open_log_keeps_records_unless_new_log_is_requested(state_dir: Path) -> 
 
 
 def test_append_before_open_log_raises(state_dir: Path) -> None:
-    """Opening the log removes any torn last line, which an append would otherwise follow."""
+    """Appending requires ``open_log``, which first removes any torn last line from a crash."""
     with pytest.raises(RuntimeError):
         make_storage(state_dir).append(CHECKIN_ENTRY)
 
@@ -351,6 +351,7 @@ def test_data_loss_flag_in_ballot_survives_restart(state_dir: Path) -> None:
 
 
 def test_reboot_flags_no_data_loss_if_log_was_written_with_fsync(state_dir: Path) -> None:
+    # Reopen the log with fsync during "boot-1", then load it after a reboot.
     storage = make_storage(state_dir, fsync=True)
     storage.load()
     storage.open_log()
