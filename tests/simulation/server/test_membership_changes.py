@@ -327,7 +327,10 @@ def test_master_remains_if_servers_discover_each_other_late(procedure):
 
 @pytest.mark.parametrize("standalone", "abc")
 def test_standalone_server_stays_master_when_former_peers_restart(standalone):
-    """One server of the triad a, b, c gets a standalone license, and the other two come back."""
+    """One server of the triad a, b, c gets a standalone license, and the other two come back.
+
+    They must not elect a master of their own while it serves, or each seat could be granted twice.
+    """
     # Each step restarts a host with a license: "a=a" is standalone, and "b=abc" is for the triad.
     steps = [f"{host}={host if host == standalone else 'abc'}" for host in "abc"]
     for order in permutations(steps):

@@ -46,6 +46,7 @@ def run_check(tmp_path, capsys, monkeypatch):
     ],
 )
 def test_suspicious_line_causes_warning_but_still_counts_as_key(run_check, tmp_path, line):
+    """In an access key file, ``line`` looks like a heading, a comment or several fields."""
     keys_path = tmp_path / "keys"
     keys_path.write_text(f"# ours\n{ACCESS_KEY}\n{line}\n")
     exit_code, output = run_check("--access-keys", keys_path)

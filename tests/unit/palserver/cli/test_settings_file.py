@@ -22,6 +22,7 @@ from tests.support.simulated.server import DAY_S
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_settings_file_is_equivalent_to_flags(settings_path, encoding):
+    """Each accepted INI syntax must give the same settings as the corresponding flags."""
     lines = [
         "  license = orders/Büro 100%.lic ; the second order",
         '--options = "rules #1.opt"',
@@ -39,6 +40,7 @@ def test_settings_file_is_equivalent_to_flags(settings_path, encoding):
         "SERVERNAME=27000@lic1",
     ]
     directory = settings_path.parent
+    # The first --license stands for the line "license = .", which `write_settings` adds.
     flags = ["--license", directory, "--license", directory / "orders/Büro 100%.lic", "--ttl", 90]
     flags += [
         "--options",
@@ -113,6 +115,7 @@ def test_settings_file_in_working_directory_needs_config_flag(settings_path, mon
     monkeypatch.chdir(write_settings(settings_path, "ttl = 9").parent)
     assert settings_from_flags("--license", ".").ttl is None
     assert settings_from_flags("--config", settings_path.name).license == Path.cwd()
+    # Without --config, the file's license setting is not read either, so the command fails.
     assert cli.main(["run"]) == 2
 
 

@@ -84,14 +84,16 @@ def test_global_limit_applies_again_in_next_minute(clock):
 
 
 def test_local_attempt_does_not_count_toward_global_limit():
+    """A login from the server's own machine must not use up the remote clients' attempts."""
     throttle = LoginThrottle()
     throttle.try_attempt(LOCAL_CLIENT)
     addresses = [f"192.0.2.{number}" for number in range(100)]
     assert count_allowed_attempts(throttle, addresses) == MAX_REMOTE_ATTEMPTS_PER_MINUTE
 
 
-def test_expiry_of_global_limit_does_not_lift_lockout_of_address(clock):
+def test_per_address_lockout_still_applies_after_global_limit_expires(clock):
     throttle = LoginThrottle()
+    # Exhaust the limit for all addresses together, and wait until it expires.
     count_allowed_attempts(throttle, [f"192.0.2.{number}" for number in range(100)])
     clock.now_s += 60
     assert count_allowed_attempts(throttle, ["198.51.100.7"] * 10) == ATTEMPTS_BEFORE_LOCKOUT

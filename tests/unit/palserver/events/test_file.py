@@ -16,14 +16,17 @@ def test_flood_of_checkins_does_not_evict_more_important_events(tmp_path, monkey
             for index, kind in enumerate(["loan", "remove", "denial", "checkout"])
         ]
     )
+    # Follow these four events with 40,000 check-ins, far more than the database can hold.
     for start in range(10, 40_010, 1000):
         database.add([AuditEvent(start + index, "return", "F", "u" * 60) for index in range(1000)])
+    # The files stay bounded. While the database is open, they include SQLite's temporary ones.
     assert sum(path.stat().st_size for path in tmp_path.iterdir()) < 1_200_000
 
     database.close()
     assert database.path.stat().st_size < 330_000
 
     newest_first = file.read_events(tmp_path, EventQuery(limit=50_000))
+    # The latest check-ins remain. Of the first four events, only the checkout was dropped.
     assert newest_first[0]["at_us"] == 40_009
     assert len(newest_first) > 2000
     assert [event["kind"] for event in newest_first[-4:]] == ["return", "denial", "remove", "loan"]

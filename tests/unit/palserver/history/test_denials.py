@@ -53,10 +53,15 @@ def total_denials(logged):
 
 
 def test_day_long_retry_loop_is_summarized_and_counts_as_one_job():
+    """A client is denied every 10 s for a day, which must not flood the log.
+
+    The statistics still count every denial, but only one job that got no seat (``no_seat``).
+    """
     logged, counted = aggregate((now, make_event()) for now in range(0, DAY_S, 10))
     assert len(logged) < 100
     assert total_denials(logged) == len(counted) == DAY_S // 10
     assert sum(entry.no_seat for entry in counted) == 1
+    # The first summary covers the five repeats in the first minute.
     assert logged[1].lines[-1] == "The denial of ann@pc1 stands for 5 since it was last logged"
 
 

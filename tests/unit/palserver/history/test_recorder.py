@@ -71,7 +71,10 @@ def test_second_flush_completes_interrupted_flush(recorder, tmp_path, cancel_fir
 def test_large_flush_pauses_after_each_batch(
     recorder, virtual_clock, monkeypatch, batch_s, pause_s
 ):
-    """The master needs the pauses to renew its etcd lease. A suspend must not prolong them."""
+    """Each pause lasts as long as its batch took, which lets the master renew its etcd lease.
+
+    The pause is capped, in case a system suspend made the batch appear to take an hour.
+    """
 
     def take_time_to_write(_day):
         virtual_clock.now_s += batch_s

@@ -44,6 +44,7 @@ def test_doctests_pass(module):
 
 
 def test_two_holders_are_relocated_to_free_highest_version_seat():
+    """Seats 0, 1 and 2 are for versions 1.0, 2.0 and 3.0. Both leases move down to free seat 2."""
     master = make_master("1.0 permanent 1", "2.0 permanent 1", "3.0 permanent 1")
     for lease_id, version in ("gone", "1.0"), ("ann", "1.0"), ("bob", "2.0"):
         assert master.checkout(lease_id, holder="ann", version=version) == 201
@@ -97,6 +98,7 @@ def test_newer_seat_running_old_version_counts_as_free_unless_borrowed():
 
 
 def test_line_expiry_revokes_only_leases_beyond_remaining_seats():
+    """Five of eight seats expire. After the grace period, three of the four leases still fit."""
     master = make_master("1.0 1-jan-2030 5", "1.0 permanent 3", ttl_s=9 * DAY_S, grace_s=DAY_S)
     assert master.checkout("a") == 201
     assert master.checkout("b") == 201

@@ -302,7 +302,11 @@ def test_grant_survives_failover_if_one_follower_missed_it(
 
 
 def test_requests_depending_on_unreplicated_write_wait_for_it(triad: InMemoryTriad) -> None:
-    """A retry or renewal writes nothing, but would confirm a change that a failover can lose."""
+    """An isolated master gets a checkout, a renewal and a check-in, some of them twice.
+
+    All must wait and then fail. A retry or renewal writes nothing, but would confirm a change that
+    a failover can lose.
+    """
     triad.isolate(PRIMARY)
     tokens = [
         triad.send_request(PRIMARY, request)
@@ -335,7 +339,9 @@ def test_deposed_masters_unreplicated_grant_is_discarded(triad: InMemoryTriad) -
 
 
 def test_delayed_write_from_previous_master_is_rejected(triad: InMemoryTriad) -> None:
+    """The master crashes while replicating a second grant, which must not take a seat later."""
     call_master(triad, CHECKOUT_A)
+    # Only the tertiary will receive the write.
     triad.cut_link(PRIMARY, SECONDARY, bidirectional=False)
     triad.message_delays = lambda: (0.6,)  # The write arrives after the next election.
     late_token = triad.send_request(PRIMARY, replace(CHECKOUT_A, id="late"))

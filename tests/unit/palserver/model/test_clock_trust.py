@@ -141,7 +141,10 @@ def test_requested_ttl_is_raised_to_one_second(server):
     [([], 0), ([-9000], -9000), ([9000], 0), ([-9000, 0], 0), ([-900, -9000], -900)],
 )
 def test_safe_time_is_never_ahead_of_local_clock_or_majority(peer_offsets, expected_offset_s):
-    """The local clock's offset is 0. Each peer that differs also causes an alert."""
+    """The safe time decides which history may be deleted, so one fast clock must not advance it.
+
+    Offsets are relative to the local clock. Each peer that differs also causes an alert.
+    """
     monitor = ClockJumpMonitor(wall_s=0.0, elapsed_s=0.0)
     monitor.peers = {
         f"lic{n}": ClockOffsets(wall_s=offset_s, trusted_s=offset_s)
@@ -152,11 +155,14 @@ def test_safe_time_is_never_ahead_of_local_clock_or_majority(peer_offsets, expec
 
 
 def test_jump_to_peers_time_is_accepted_unless_peer_also_jumped():
+    """The local clock jumps back by a day, to the time that a peer's clock shows."""
     monitor = ClockJumpMonitor(wall_s=DAY_S, elapsed_s=0.0)
+    # The peer has just made the same jump, and still trusts its earlier time.
     monitor.peers = {"lic2": ClockOffsets(wall_s=0.0, trusted_s=DAY_S)}
     monitor.update(wall_s=0.0, elapsed_s=0.0)
     assert monitor.has_unconfirmed_jump
 
+    # A peer that trusts the new time confirms it.
     monitor.peers = {"lic2": ClockOffsets(wall_s=0.0, trusted_s=0.0)}
     monitor.update(wall_s=0.0, elapsed_s=0.0)
     assert list(monitor.alerts()) == []
@@ -174,7 +180,11 @@ def test_jump_to_peers_time_is_accepted_unless_peer_also_jumped():
     ],
 )
 def test_two_agreeing_peers_overrule_local_clock(peer_offsets, expected_wall_s, expected_safe_s):
-    """The local clock's offset is 0. Each peer has an actual and a trusted offset."""
+    """If both peers agree with each other but not with the local clock, their time is used.
+
+    Offsets are relative to the local clock. Each peer has an actual offset, and a trusted one that
+    excludes an unconfirmed jump. The safe time follows the trusted ones.
+    """
     monitor = ClockJumpMonitor(wall_s=0.0, elapsed_s=0.0)
     monitor.last_known_peers = [ClockOffsets(*offsets) for offsets in peer_offsets]
     config = with_clock_state(

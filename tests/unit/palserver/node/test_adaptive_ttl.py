@@ -54,6 +54,11 @@ def renewed_ttls(server, *ids):
 def test_handshake_load_extends_ttl_or_causes_warning(
     handshakes_s, ttl_s, is_fixed, expected_ttl_s, warning
 ):
+    """Leases must last long enough for all clients to reconnect, which takes ``handshakes_s``.
+
+    The server extends a TTL that is too short, and warns if it cannot, as with a fixed --ttl. An
+    ``expected_ttl_s`` of 0 means no extension.
+    """
     adaptive_ttl = AdaptiveLeaseTtl(fixed=is_fixed)
     adaptive_ttl.update(handshakes_s, ttl_s=ttl_s, failover_s=6.5)
     assert adaptive_ttl.extended_ttl_s == expected_ttl_s

@@ -50,12 +50,14 @@ def test_denial_metric_counts_repeated_denials(server):
 
 
 def test_repeated_denials_are_logged_when_their_window_closes(server):
+    # The first denial is logged immediately, and the other two later, in one summary.
     deny_bob(server, times=3)
     server.advance(HOUR_S)
     assert "bob@pc stands for 2" in server.read_debug_log()
 
 
 def test_repeated_denials_are_logged_at_shutdown(server):
+    # The first denial is logged immediately, and the other two later, in one summary.
     deny_bob(server, times=3)
     server.stop()
     assert "bob@pc stands for 2" in server.read_debug_log()

@@ -20,6 +20,7 @@ def test_alert_reports_when_last_plaintext_client_disconnected(monkeypatch):
     monkeypatch.setattr("palserver.clock.wall_s", lambda: START_S)  # Noon on 2030-03-01.
     tracker.discard("plaintext connection")
     monkeypatch.setattr("palserver.clock.wall_s", lambda: START_S + DAY_S)
+    # A TLS connection that closes a day later must not change the reported time.
     tracker.discard("TLS connection")
 
     settings = SimpleNamespace(allow_plain=True, tls_cert="tls.pem")

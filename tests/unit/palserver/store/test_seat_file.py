@@ -59,6 +59,7 @@ def test_adopting_lower_term_does_not_lower_stored_term(tmp_path):
         database.adopt_cluster("triad", term=50)
         database.adopt_cluster("triad", term=7)
     with closing(SeatDatabase(tmp_path)) as database:
+        # Opening the database begins the next term.
         assert database.term > 50
 
 

@@ -126,6 +126,7 @@ def test_request_flood_does_not_delay_or_reject_normal_client(flood_priority, fl
     if flood_priority is not Priority.HANDSHAKE:  # Handshakes may use all idle time.
         assert sum(server.busy_s.values()) < 3 / 2
     assert server.longest_iteration_s < 15 * SLICE_S
+    # Excess checkouts and reports are rejected, whereas the other kinds of request only wait.
     is_rejected = server.rejections[flood_priority, "flood0"] > 0
     assert is_rejected == (flood_priority in {Priority.CHECKOUT, Priority.REPORT})
 
@@ -188,6 +189,7 @@ def test_checkout_burst_from_one_address_is_served_within_one_second():
 
 
 def test_throttling_ends_when_competing_client_goes_idle():
+    """A flood is throttled while another address competes, and then gets all the time again."""
     server = SimulatedQueueServer()
     flood = server.add_client(Priority.CHECKOUT, "flood", connections=200)
     server.run_for(seconds=3)

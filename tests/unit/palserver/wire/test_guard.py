@@ -37,6 +37,7 @@ def test_libsodium_and_cryptography_produce_same_signature(content, monkeypatch)
     pytest.importorskip("nacl")
     key = Ed25519PrivateKey.generate()
     libsodium_sign = make_sign_function(key)
+    # Without libsodium, the signer falls back to the key's own method from cryptography.
     monkeypatch.setitem(sys.modules, "nacl.bindings", None)
     assert libsodium_sign != make_sign_function(key) == key.sign
     assert libsodium_sign(content) == key.sign(content)
@@ -64,7 +65,7 @@ def test_signed_response_includes_license_if_client_has_cached_older_one():
         "192.0.2.9",  # behind NAT
     ],
 )
-def test_foreign_host_header_is_rejected_unless_sent_by_client(local_host: str) -> None:
+def test_foreign_host_is_rejected_without_sec_palclient_header(local_host: str) -> None:
     """This prevents DNS rebinding: a web page cannot set the Sec-Palclient header."""
     server_names = ("10.77.0.1", "Lic1.corp.example", "2001:db8::7")
     authorizer = RequestAuthorizer(names=frozenset(map(normalize_host, server_names)))

@@ -102,6 +102,7 @@ def test_preview_lists_changes_to_server_and_package_lines(server):
 
 
 def test_server_lines_that_only_move_are_not_reported_as_changed(server):
+    """lic2 and lic3 each move up one line, and lic4 is added. Only lic4's line has changed."""
     server.start()
 
     def config_with_servers(*numbers):
@@ -176,7 +177,11 @@ def test_removing_dup_group_warns_about_holder_of_shared_seat(server_with_holder
 def test_denied_holder_warning_is_anonymous_and_lasts_until_resolved(
     server_with_holders, resolution
 ):
-    """Any client can read status warnings, so only the administrator's reread names the user."""
+    """A new rule excludes Bob while he holds a seat, which causes a status warning.
+
+    Any client can read that warning, so only the administrator's reread names him. It clears once
+    the rule is corrected, the reread is forced, or Bob checks in ("return").
+    """
     server_with_holders.options.write_text("EXCLUDE F USER bob")
     for _ in range(2):
         reread(server_with_holders)
@@ -195,6 +200,11 @@ def test_denied_holder_warning_is_anonymous_and_lasts_until_resolved(
 
 @pytest.mark.parametrize("resolution", ["correction", "force", "return"])
 def test_denied_holder_warning_survives_restarts_until_resolved(server_with_holders, resolution):
+    """A new rule excludes Bob while he holds a seat, which causes a warning.
+
+    It clears once the rule is corrected, the reread is forced, or Bob checks in ("return").
+    """
+
     def warnings_after_restart():
         server_with_holders.stop()
         server_with_holders.start().run(server_with_holders.admin.refresh_warnings())

@@ -230,10 +230,10 @@ def set_last_active_servers(server, servers):
 def test_rejoining_recent_triad_causes_no_new_address_warning(
     server, standalone_s, primary, expect_warning
 ):
-    """Clients still know the addresses of a triad that this server has just left.
+    """A server leaves its triad, runs alone for ``standalone_s``, and gets a triad license again.
 
-    The warning is due if the primary differs, or after a day as a standalone server, since clients
-    may have been redirected by then.
+    Clients still know the old addresses, so a "new address" warning is due only if the primary
+    differs, or after a day, since clients may have been redirected by then.
     """
     set_last_active_servers(server, "1@a,27000@127.0.0.1,1@c")
     server.start()
@@ -286,6 +286,7 @@ def test_offline_check_warns_only_about_address_outside_recent_triad(
 
 
 def test_recent_triad_does_not_expire_if_server_never_ran_standalone(server):
+    """The server's last run was in a triad, so clients know its addresses after any downtime."""
     servers = "1@a,27000@127.0.0.1,1@c"
     set_last_active_servers(server, servers)
     history = ConfigHistory(server.settings.state_dir)
@@ -305,6 +306,10 @@ def test_recent_triad_does_not_expire_if_server_never_ran_standalone(server):
 def test_startup_warns_if_tls_mode_change_locks_out_clients(
     server, before, after, has_plain_clients, message
 ):
+    """The server runs in one mode ("plain", "tls" or "both"), and restarts in another.
+
+    An empty ``message`` means that no client is locked out, so no warning is expected.
+    """
     pem = server.license.with_name("tls.pem")
     trustme.CA().issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
     # Move the virtual clock into the certificate's validity period.
@@ -329,6 +334,7 @@ def test_startup_warns_if_tls_mode_change_locks_out_clients(
 
 
 def test_dismissed_startup_warning_about_holder_does_not_return_at_next_poll(server):
+    """Startup warns that a new rule excludes Ann, who holds a seat. ``force`` dismisses that."""
     server.start().checkout("a", user="ann")
     server.options.write_text("EXCLUDE F USER ann\n")
     restart(server)

@@ -33,7 +33,11 @@ def server(tmp_path):
 def test_new_address_warning_suggests_tertiary_role_only_if_it_helps(
     server, old_servers, new_servers, expect_suggestion
 ):
-    """The tertiary is never master, so a new machine in that role needs no redirect."""
+    """A new license adds a server whose address clients do not know, which causes a warning.
+
+    The tertiary is never master, so the warning may suggest giving the new machine that role, if
+    this would avoid redirecting the clients.
+    """
     config = ConfigSummary.from_files(load_files(server.settings))
     before = replace(config, servers=old_servers)
     after = replace(config, servers=new_servers)

@@ -39,6 +39,7 @@ def test_reread_rejects_unusable_listen_address(configured_server, settings_path
 
 
 def test_reread_accepts_nonlocal_server_host_but_warns_about_restart(configured_server):
+    """The SERVER line gets a mistyped host name, on which the next startup could not listen."""
     original_license = configured_server.license.read_text()
     configured_server.license.write_text(original_license.replace("127.0.0.1", "lci1"))
     configured_server.run(configured_server.admin.reread())

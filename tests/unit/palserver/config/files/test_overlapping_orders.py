@@ -120,6 +120,7 @@ def test_expired_upgrade_lease_is_renewed_for_one_more_day(server):
     assert server.checkout("new", version="2.0") == 201
     assert "expires on 2030-03-01" in server.warnings("license")[0]
 
+    # On the day after the expiry, both leases are renewed. A day later, "new" loses its seat.
     server.advance(DAY_S)
     assert server.renew("old", "new") == ["old", "new"]
     assert server.count_free_seats() == 8
@@ -131,6 +132,10 @@ def test_expired_upgrade_lease_is_renewed_for_one_more_day(server):
 
 
 def test_renewal_does_not_inherit_package_of_expired_order(server):
+    """The expired license defines package S with ten seats of F and an extra feature, FEA.
+
+    Only the renewal's definition of S may be served and sent to clients.
+    """
     # Today is 2030-03-01, so order a has expired.
     server.add_order("a", 'PACKAGE S 1.0 COMPONENTS="F:1.0:10 FEA"', "FEATURE S 1.0 1-jan-2030 1")
     server.add_order("b", 'PACKAGE S 1.0 COMPONENTS="F"', "FEATURE S 1.0 1-jan-2031 10").start()
@@ -278,7 +283,7 @@ def test_unsupported_restriction_warning_does_not_blame_clock(server):
 
 
 def test_overlapping_orders_are_not_summed_against_seat_limit(server):
-    """A server accepts at most 10,000,000 seats."""
+    """A server rejects more than 10,000,000 seats, but these two licenses give only 9,000,000."""
     server.add_order("a", "FEATURE F 1.0 permanent 9000000").add_order(
         "b", "FEATURE F 2.0 1-jan-2031 9000000"
     )
@@ -286,6 +291,7 @@ def test_overlapping_orders_are_not_summed_against_seat_limit(server):
 
 
 def test_reread_and_lint_report_combined_seats_of_two_orders(server, capsys):
+    """A two-seat upgrade overlaps a ten-seat license, so the total must be reported as ten."""
     server.add_order("a", TEN_PERMANENT_V1_SEATS).start().add_order("b", TWO_EXPIRING_V2_SEATS)
     server.options.write_text("RESERVE 11 F USER ann\nEXCLUDE F:VERSION=2.0 USER bob\n")
     result = server.run(server.admin.reread())
@@ -301,6 +307,7 @@ def test_reread_and_lint_report_combined_seats_of_two_orders(server, capsys):
         assert "limit is 10, of which up to 2 can come from this line (version 2.0" in output
         assert "11 seats of F are reserved, but only 10 exist" in output
         assert "VERSION= is not enforced" in output
+        # Neither may call the upgrade unserved, or advise turning it into additional seats.
         assert not any(text in output for text in ("--add", "INCREMENT", "is not served"))
 
 

@@ -47,7 +47,10 @@ def assert_advises_removal(name, load_licenses):
 
 @pytest.mark.parametrize("new_name", ["a.lic", "z.lic"])
 def test_active_license_is_obsolete_when_replacement_is_added(server, new_name):
-    """This holds even if the replacement was copied with an older modification time."""
+    """A license for other servers is added beside the active m.lic, so only one can be served.
+
+    The advice must be to remove m.lic, even if the new file has an older modification time.
+    """
     write_license(server, "m.lic", LOCAL_SERVER_LINE)
     server.start()
     write_license(server, new_name, triad_server_lines(), mtime_s=5)
@@ -76,6 +79,7 @@ def test_first_startup_identifies_obsolete_license_by_dates(
 
 
 def test_added_license_that_expires_earlier_is_obsolete(server):
+    """Two licenses for different servers conflict. The advice is to keep the longer-lived one."""
     write_license(server, "m.lic", LOCAL_SERVER_LINE, "1-jan-2032 2")
     server.start()
     write_license(server, "a.lic", triad_server_lines(), "1-jan-2031 2", mtime_s=2000)
@@ -83,6 +87,7 @@ def test_added_license_that_expires_earlier_is_obsolete(server):
 
 
 def test_newer_license_for_other_key_or_host_must_be_removed(server):
+    """a.lic is newer than m.lic, but this machine cannot serve it, so it is the one to remove."""
     assert cli.main(["init", str(server.license.parent), "--name", "127.0.0.1"]) == 0
     key_path = server.license.with_name("server.pem")
     write_license(
@@ -147,6 +152,7 @@ def test_advice_lists_obsolete_files_and_whether_to_restart_or_reread(
 def test_lint_and_server_agree_on_obsolete_license(
     server, capsys, current, obsolete, *, server_line, terms, mtime_s
 ):
+    """Of two licenses for different servers, both must blame the same file for the conflict."""
     write_license(server, current, triad_server_lines(), "1-jan-2032 2")
     write_license(server, obsolete, server_line, terms, mtime_s=mtime_s)
     assert_advises_removal(obsolete, server.start)
@@ -163,6 +169,7 @@ def test_lint_on_unlicensed_machine_flags_license_that_expires_first(
 
 
 def test_lint_prefers_any_host_license_to_newer_one_for_other_machine(server, capsys):
+    """The two files list different servers. Lint must blame the one with a foreign host ID."""
     write_license(server, "a.lic", "SERVER lic9 0200DEADBEE9 27000", mtime_s=2000)
     write_license(server, "m.lic", "SERVER 192.0.2.1 ANY 27000")
     assert files_with_lint_errors(server, capsys) == ["a.lic"]

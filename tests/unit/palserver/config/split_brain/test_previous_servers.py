@@ -201,6 +201,7 @@ def make_identities(*addresses, machine="{}"):
     ],
 )
 def test_history_tracks_servers_replaced_by_successive_licenses(licenses, expected_previous):
+    """After each license is applied in turn, ``former`` lists the servers that were dropped."""
     history = MembershipHistory()
     for licensed_servers in licenses:
         history = history.with_current_servers(licensed_servers, 0.0)
@@ -306,7 +307,11 @@ def test_standalone_server_grants_no_seats_while_old_triad_has_master(server, ol
 def test_server_resumes_in_new_term_or_read_only_after_pause(
     server, old_peers, monkeypatch, can_write
 ):
-    """If it wrote in the same term again, it would mistake its stored seats for pending writes."""
+    """A server pauses while its old triad's master runs, and resumes when that master stops.
+
+    It must begin a new election term, or become read-only if it cannot store one. If it wrote in
+    the same term again, it would mistake its stored seats for pending writes.
+    """
     old_peers.statuses = []  # All are down.
     assert server.start().checkout("a") == 201
     term = current_term(server)
@@ -480,6 +485,11 @@ def test_old_triad_returning_after_takeover_causes_only_warning(server, old_peer
 
 
 def test_dismissed_warning_is_reset_when_peer_rejoins_and_leaves_again():
+    """The administrator has dismissed the split-brain warning about former peer B.
+
+    The server then joins a triad with B and C, and leaves it. It must wait for both to stop, and
+    the old dismissal must no longer apply.
+    """
     history = MembershipHistory(
         lines=make_identities(LOCAL), former={PEER_B: 0.0}, dismissed=frozenset([PEER_B])
     )
@@ -512,6 +522,7 @@ def test_stale_waits_file_does_not_resume_finished_wait(server, old_peers):
 
 
 def test_server_waits_again_after_rejoining_triad_under_old_release(server, old_peers):
+    """A server that has been in a triad again must wait for it to stop before it serves alone."""
     serve_once_with_peers_down(server, old_peers)
     # Release 0.5.0 writes the triad's seat table, but does not update the server history.
     write_triad_seat_table(server, servers=[*TRIAD])
@@ -519,6 +530,7 @@ def test_server_waits_again_after_rejoining_triad_under_old_release(server, old_
 
 
 def test_server_does_not_wait_after_leaving_triad_under_old_release(server, old_peers):
+    """The server has already served alone, so an outdated history must not block its startup."""
     serve_once_with_peers_down(server, old_peers)
     # Release 0.5.0 does not update the server history, which therefore still lists the triad.
     write_server_history(
@@ -592,7 +604,10 @@ def test_check_reports_blocked_startup_only_while_old_triad_serves(server, old_p
 def test_offline_check_predicts_triad_member_waits_for_standalone_peer(
     server, old_peers, statuses, has_served, expect_blocked
 ):
-    """A machine that has never served is exempt: it is checked while the old server still runs."""
+    """``check`` predicts that a triad member cannot start while peer B serves its seats alone.
+
+    A machine that has never served is exempt: it is checked while the old server still runs.
+    """
     peer_lines = "SERVER b 0200DEADBEE2 27000\nSERVER c 0200DEADBEE3 27000\nVENDOR"
     server.license.write_text(server.license.read_text().replace("VENDOR", peer_lines))
     files = load_files(replace(server.settings, etcd="http://127.0.0.1:2379", node="primary"))
@@ -635,7 +650,11 @@ def test_check_probes_peers_itself_if_running_server_is_old_release(
 def test_forced_reread_cannot_override_triad_that_lists_this_server(
     server, old_peers, triad, expected
 ):
-    """It does end the wait for a standalone previous server. Either outcome survives a restart."""
+    """The server grants no seats while its former peer B is master.
+
+    ``reread --force`` ends that wait if B runs standalone, but not if B's triad license still lists
+    this server. Either outcome survives a restart.
+    """
     old_peers.statuses = [make_status(PEER_B, triad=triad, master=PEER_B)]
     assert FORCE_IGNORED_WARNING not in server.start().run(server.admin.reread())["warnings"]
     assert server.checkout("a") == "no-quorum"
@@ -706,7 +725,10 @@ def test_previous_server_is_recovered_from_log_in_copied_state_dir(server):
 
 
 def test_triad_seat_table_overrides_stale_standalone_history(server):
-    """The server joined B and C under 0.5.0, which wrote triad.db but no server history."""
+    """The saved history lists only this server, but the fixture's triad.db also lists B and C.
+
+    Release 0.5.0 leaves this state after joining a triad. B and C must count as former peers.
+    """
     write_server_history(
         server.settings.state_dir, MembershipHistory(lines=make_identities(LOCAL, machine=""))
     )
@@ -752,8 +774,12 @@ def test_new_address_warning_does_not_suggest_force_while_blocked(tmp_path, monk
         assert "--force" in server.warnings("files")[0]
 
 
-def test_term_is_raised_only_once_per_run_of_other_standalone_server(server, old_peers):
-    """Otherwise the two servers would outbid each other forever."""
+def test_server_raises_term_above_standalone_peer_once_until_peer_restarts(server, old_peers):
+    """A former peer also serves standalone, in a higher election term, which clients prefer.
+
+    This server raises its term above the peer's, but not again until the peer restarts (a new
+    ``incarnation``). Otherwise each would keep raising its term above the other's.
+    """
     serve_once_with_peers_down(server, old_peers)
     server.start()
     peer = make_status(PEER_B, triad=[PEER_B], master=PEER_B)
@@ -767,6 +793,7 @@ def test_term_is_raised_only_once_per_run_of_other_standalone_server(server, old
 
 
 def test_previous_server_that_keeps_responding_is_not_forgotten(server, old_peers):
+    """After the retention period, the server forgets former peer C, which is down, but not B."""
     serve_once_with_peers_down(server, old_peers)
     server.start().advance(RETENTION_S)
     old_peers.report(make_status(PEER_B))

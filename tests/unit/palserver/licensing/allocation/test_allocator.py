@@ -78,7 +78,10 @@ def test_overdraft_seats_can_be_checked_out_but_not_borrowed(options, overdraft_
     ],
 )
 def test_default_max_rule_limits_each_user_or_group_separately(options, expected_grants):
-    """A MAX rule for one name overrides a later default, but can only lower an earlier one."""
+    """``expected_grants`` are the seats that Ann, Ann on another host, Bob and Cy get in turn.
+
+    A MAX rule for one name overrides a later default, but can only lower an earlier one.
+    """
     master = DispatcherHarness(TEN_SEAT_LICENSE, options)
     ann_grants = count_grants(master, "ann")
     master.restart()
@@ -140,6 +143,10 @@ def test_grant_reports_expiry_and_vendor_string_of_its_line():
 
 
 def test_denied_queued_checkout_does_not_block_later_checkouts():
+    """Bob queues for two seats, and is denied when the license temporarily shrinks to one.
+
+    That must remove him from the queue, so that Eve gets the second seat once it is back.
+    """
     master = DispatcherHarness("FEATURE A acme 1.0 permanent 2")
     assert master.checkout("1", holder="ann") == 201
     assert master.checkout("2", holder="bob", count=2, queue=True) == 202

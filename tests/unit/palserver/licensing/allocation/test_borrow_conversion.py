@@ -83,6 +83,7 @@ def test_conversion_swaps_seat_for_borrowable_one_if_free():
 
 @pytest.mark.parametrize("lease_id, host", [("owner", "pc"), ("guest", "laptop")])
 def test_borrow_takes_separate_seat_if_another_host_shares_lease(lease_id, host):
+    """Ann shares a seat between two hosts. Borrowing takes the free seat, and replaces no lease."""
     master = DispatcherHarness(TWO_SEATS_SHARED_BY_USER)
     assert master.checkout("owner", holder="ann") == 201
     assert master.checkout("guest", holder="ann@laptop") == 201
@@ -285,6 +286,7 @@ def test_new_checkout_cannot_share_converted_seat():
 
 @pytest.mark.parametrize("changed_fields", [{"holder": "bob"}, {"count": 2}])
 def test_borrow_with_other_holder_or_count_does_not_replace_lease(changed_fields):
+    """The request is granted (201) with separate seats, and names no replaced lease (None)."""
     master = DispatcherHarness(ONE_SEAT.replace("permanent 1", "permanent 3"))
     master.checkout("held", holder="ann")
     assert convert_to_borrow(master, "loan", replaces="held", **changed_fields) == (201, None)
@@ -386,6 +388,7 @@ def test_lease_cancels_borrow_whether_or_not_request_arrived(lines, borrow_arriv
 
 
 def test_conversion_to_smaller_lease_frees_rest_and_allows_sharing():
+    """Two borrowed seats become a one-seat lease, which the user's next checkout shares."""
     master = DispatcherHarness(TWO_SEATS_SHARED_BY_USER)
     master.checkout("loan", for_s=DAY_S, count=2)
     assert master.checkout("lease", replaces="loan") == 201
@@ -402,7 +405,10 @@ def test_lease_cannot_replace_lease_or_other_users_borrow():
 
 
 def test_converted_checkout_keeps_longer_original_ttl():
-    """If the response is lost, the client continues to rely on the original TTL."""
+    """A seat is borrowed under a TTL of 600 s, and converted to a lease after that drops to 60 s.
+
+    If the response is lost, the client continues to rely on the original TTL.
+    """
     master = DispatcherHarness(ONE_SEAT, ttl_s=600.0)
     master.checkout("loan", for_s=DAY_S)
     master._ttl_s = 60.0

@@ -356,6 +356,7 @@ def test_lease_converts_to_borrow_on_other_order_when_pool_is_full():
 def test_reserve_and_lowwater_are_subtracted_from_largest_order(
     options, checkout_fields, seats_for_others
 ):
+    """Overlapping licenses give ten seats. Ann can lease those that the rule denies to others."""
     master = MultiLicenseDispatcherHarness(
         [f"{TEN_V1_SEATS} BORROW", f"{TWO_V2_SEATS} BORROW"], options
     )
@@ -399,7 +400,11 @@ def test_overdraft_counts_only_toward_its_own_order(
     "dup_group, expected_expiry", [("", "permanent"), ("DUP_GROUP=U", "2030-12-31")]
 )
 def test_overdraft_is_used_before_order_that_cannot_share_seats(dup_group, expected_expiry):
-    """Bob's two checkouts must share a seat. The reported expiry shows which order he got."""
+    """Ann takes the permanent license's only regular seat. Bob's two checkouts must share a seat.
+
+    He gets its overdraft seat, unless the other license also allows sharing (DUP_GROUP). The
+    reported expiry shows which license he got.
+    """
     preferred_order = "FEATURE A acme 1.0 permanent 1 OVERDRAFT=1 DUP_GROUP=U"
     master = MultiLicenseDispatcherHarness(
         [preferred_order, f"FEATURE A acme 2.0 31-dec-2030 2 {dup_group}"]
@@ -529,6 +534,7 @@ def test_free_suite_seat_is_used_instead_of_relocating_holder():
 
 
 def test_add_on_expiry_revokes_leases_beyond_largest_order():
+    """A one-day add-on raises ten seats to twelve. After the grace period, ten leases remain."""
     files = [TEN_V1_SEATS, TWO_V2_SEATS, "INCREMENT A acme 1.0 1-jan-2030 2"]
     master = MultiLicenseDispatcherHarness(files, ttl_s=9 * DAY_S, grace_s=DAY_S)
     assert master.checkout_until_denied() == 12

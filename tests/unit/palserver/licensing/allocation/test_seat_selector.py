@@ -151,6 +151,7 @@ def test_short_borrow_leaves_permanent_seat_for_long_borrow():
 
 
 def test_suite_reservation_reserves_seat_of_each_component():
+    """One of three suites of A and B is reserved for Eve, so Ann gets only two seats of A."""
     master = DispatcherHarness(suite_license("3 SUITE_DUP_GROUP=U"), options="RESERVE 1 S USER eve")
     assert master.checkout("1", holder="ann") == 201
     assert master.checkout("2", holder="ann") == 201
@@ -204,6 +205,7 @@ def test_user_with_own_reservation_leaves_group_reservation_free():
 
 
 def test_queued_checkout_blocks_only_seats_of_its_version():
+    """Ann queues for the 4.5 seat. Bob may take the free 3.0 seat, but Cy not the freed 4.5 one."""
     master = DispatcherHarness(join_lines(ONE_V3_SEAT, ONE_V4_5_SEAT))
     assert master.checkout("1", holder="ann", version="4", queue=True) == 201
     assert master.checkout("2", holder="ann", version="4", queue=True) == 202
@@ -305,6 +307,7 @@ def test_queued_suite_checkout_blocks_others_unless_over_max(options, expected):
 
 
 def test_holder_can_be_relocated_to_line_that_expires_later():
+    """Lease "2" runs version 3 on the expiring 4.5 seat, and moves to the permanent one for Cy."""
     master = DispatcherHarness(
         join_lines(ONE_V3_SEAT, ONE_V4_5_SEAT.replace("permanent", "1-jan-2031"))
     )

@@ -143,7 +143,7 @@ def test_invalid_feature_line_does_not_prevent_startup() -> None:
 
 
 def test_foreign_signature_is_accepted_unless_mixed_with_ours() -> None:
-    """Only the vendor can verify its own signature format."""
+    """The server cannot verify other signature formats, so it accepts a license that uses them."""
     assert (
         rejection_code(UNSIGNED_LICENSE.replace("permanent 2", "permanent 2 SIGN=0123456789AB"))
         is None

@@ -64,7 +64,10 @@ def test_retry_that_differs_from_original_checkout_is_rejected(original_fields, 
 def test_retry_frees_replaced_seat_only_if_lease_replaces_borrow(
     old_borrow_s, new_borrow_s, expected_seats
 ):
-    """Two checkouts hold one seat each. A borrow period of 0 means an ordinary lease."""
+    """Checkouts "old" and "new" hold one seat each. "new" is sent again, as replacing "old".
+
+    That frees a seat only if "old" is borrowed and "new" is a lease (a borrow period of 0).
+    """
     master = DispatcherHarness("FEATURE A acme 1 permanent 2 BORROW")
     master.checkout("old", for_s=old_borrow_s)
     master.checkout("new", for_s=new_borrow_s)

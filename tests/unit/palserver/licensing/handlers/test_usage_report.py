@@ -50,6 +50,7 @@ def test_hidden_id_is_reported_as_truncated_sha256():
 
 @pytest.mark.parametrize("holder_count, expected_cache_size", [(2, 2), (3, 1)])
 def test_entry_cache_is_cleared_when_it_overflows(monkeypatch, holder_count, expected_cache_size):
+    """The cache holds two entries, so a third holder empties it first. The report is unaffected."""
     monkeypatch.setattr(usage_report, "MAX_CACHED_ENTRIES", 2)
     master = DispatcherHarness("FEATURE A acme 1 permanent 3")
     for number in range(holder_count):

@@ -93,12 +93,13 @@ def borrow_period_s(response: Answer) -> float:
 
 
 def test_borrowed_seat_is_held_without_renewal_until_expiry() -> None:
-    """The pool has two seats, and leases expire within seconds unless they are renewed."""
+    """One of two seats is borrowed for 100 s. It stays taken, while unrenewed leases expire."""
     client = TriadBorrowClient()
     assert borrow_period_s(client.borrow("a", for_s=100)) == 100
     assert client.checkout("b") == 201
 
     client.triad.advance(50)
+    # Lease "b" has expired, so exactly one seat is free.
     assert client.checkout("c") == 201
     assert client.checkout("d") == 409
 
@@ -211,7 +212,7 @@ def test_borrowing_is_denied_when_grants_are_not_replicated() -> None:
 
 
 def test_usage_lists_borrowed_seat_as_lingering() -> None:
-    """FLEXnet's lmstat does the same."""
+    """As in FLEXnet's lmstat, it is in use but not among the holders, and shows its time left."""
     client = TriadBorrowClient()
     client.borrow("a", for_s=100)
     pools = client.request(Usage(shows_ids=False)).body["features"]

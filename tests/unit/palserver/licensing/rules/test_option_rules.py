@@ -130,7 +130,11 @@ def test_group_max_counts_seats_of_all_members() -> None:
 def test_held_seat_uses_one_reservation_regardless_of_order(
     reserved_for_ann: int, holders: str, still_reserved: int
 ) -> None:
-    """Ann matches both rules and Bob only the group's, so Bob is charged to that one first."""
+    """One seat is reserved for the group of Ann and Bob, and others for Ann alone.
+
+    Each of ``holders`` checks out a seat. Bob can use only the group's reservation, so he gets it
+    even if Ann came first.
+    """
     rules = f"GROUP staff ann bob\nRESERVE 1 A GROUP staff\nRESERVE {reserved_for_ann} A USER ann"
     master = DispatcherHarness("FEATURE A acme 1 permanent 9", rules)
     for index, user in enumerate(holders.split()):

@@ -100,11 +100,16 @@ def test_unsigned_lowercase_keywords_are_ignored_with_warning():
     )
     edited = read_license_file(edited.replace("COMP", "components=C COMP").encode())
     assert build_pool_lines(edited) == build_pool_lines(read_license_file(text.encode()))
+    # There is one warning for each of the five added keywords.
     assert len(list_unenforced_settings(edited, None)) == 5
 
 
 def test_superseded_package_and_excess_components_are_not_served(monkeypatch):
-    """Without a limit, the number of component lines could be quadratic in the file size."""
+    """Package A is redefined to contain NEW instead of OLD, and is licensed by two lines.
+
+    Expanding packages is limited, here to one component, because the result could otherwise be
+    quadratic in the file size.
+    """
     monkeypatch.setattr(packages, "MAX_COMPONENTS", 1)
     license_file = parse_license(
         f"{INCREMENT_LINE}\n{INCREMENT_LINE}\nPACKAGE A acme COMPONENTS=OLD\n"

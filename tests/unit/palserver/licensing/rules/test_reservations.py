@@ -19,6 +19,7 @@ def test_released_seat_is_reserved_again(matching_lines):
 
 
 def test_preview_does_not_use_up_reservations():
+    # Options lines 1 and 2 each reserve one seat, and a queued checkout matches both.
     reservations = ReservationCounter({1: 1, 2: 1})
     queued_seats = Counter({(1, 2): 1})
     reservations.preview_checkout(rules=(1,), count=1, tentative_seats=queued_seats)

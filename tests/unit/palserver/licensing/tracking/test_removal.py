@@ -52,7 +52,11 @@ def test_borrowed_seat_is_removed_only_with_force():
     ],
 )
 def test_after_grace_period_only_leases_covered_by_other_line_renew(new_license, surviving_leases):
-    """Deleting the expired line from the license file must not keep its leases alive."""
+    """Three leases are granted on their license's last day, and then the license is replaced.
+
+    After the grace period, only as many survive as the new license covers. Deleting the expired
+    line from the file must not keep its leases alive.
+    """
     master = DispatcherHarness(THREE_SEATS_EXPIRING_TODAY, ttl_s=9 * DAY_S, grace_s=DAY_S)
     for lease_id in "123":
         master.checkout(lease_id, version="1")
@@ -70,7 +74,7 @@ def test_after_grace_period_only_leases_covered_by_other_line_renew(new_license,
 
 
 def test_lease_outlives_license_if_no_grace_period_is_set():
-    """The fake triad runs this way."""
+    """Without ``grace_s``, as in the fake triad, an expired license revokes no leases."""
     master = DispatcherHarness(THREE_SEATS_EXPIRING_TODAY, ttl_s=9 * DAY_S)
     master.checkout("1")
     master.advance(5 * DAY_S)

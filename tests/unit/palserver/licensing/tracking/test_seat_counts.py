@@ -134,7 +134,10 @@ def test_counts_track_checkout_renewal_checkin_and_expiry() -> None:
 
 
 def test_counts_are_rebuilt_after_failover_and_disk_wipe() -> None:
-    """Checked-in seats linger, so they still count for their user."""
+    """A new master must recount each user's seats from the replicated table.
+
+    The options file has a LINGER rule, so checked-in seats still count for their user.
+    """
     triad = make_triad()
     assert send(triad, checkout_request("1", ANN, for_s=60.0)) == 201
     assert send(triad, checkout_request("2", BOB, count=2)) == 201
@@ -211,7 +214,7 @@ def test_recount_after_failover_defers_only_checkouts(
     ],
 )
 def test_seats_are_counted_only_for_rules_that_need_it(options: bytes, *, expected: bool) -> None:
-    """The first scan of a table of 100,000 seats takes a tenth of a second."""
+    """Counting held seats scans the whole table, so only MAX, RESERVE and LINGER may cause it."""
     triad = make_triad(options)
     assert send(triad, checkout_request("1", ANN)) == 201
     service = triad.node(PRIMARY)._service

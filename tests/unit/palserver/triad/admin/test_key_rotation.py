@@ -173,7 +173,11 @@ def test_replacing_stopped_server_reports_removed_and_added_keys(node):
 def test_tls_handshake_decides_whether_removed_key_is_still_in_use(
     node, handshake_result, expected_hosts, is_registered
 ):
-    """If lic3's etcd member responds, it does not matter whether the server is registered."""
+    """A new license drops lic3's key, which would lock lic3 out if it still runs with that key.
+
+    If its etcd member responds to a TLS handshake, that decides the question without a wait,
+    whether or not the server is registered in etcd.
+    """
     node.handshake_results["lic3"] = handshake_result
     if not is_registered:
         node.registered_peers.remove("lic3")
@@ -199,7 +203,11 @@ def test_replacing_all_keys_locks_out_only_running_servers(node):
 def test_server_that_stays_registered_is_running_despite_no_handshake(
     node, failover_s, expected_wait_s, has_tls
 ):
-    """Its etcd member may only be restarting, so the check waits for its registration to expire."""
+    """A new license drops the key of lic3, which is registered in etcd but does not respond.
+
+    Its etcd member may only be restarting, so the check waits for the registration to expire. If it
+    does not, lic3 is reported as locked out.
+    """
     node.view.failover_s = failover_s
     if not has_tls:
         node.files.etcd_tls = None

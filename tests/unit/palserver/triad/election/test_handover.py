@@ -14,6 +14,10 @@ PRIMARY = PublishedServerInfo(
 
 
 def make_cluster(term, *, stranded_term):
+    """Return the primary's view of the triad in ``term``.
+
+    The secondary reports a client that cannot reach the master of ``stranded_term`` (0 for none).
+    """
     secondary = replace(
         PRIMARY, server="secondary", stranded_clients=["pc1"], stranded_term=stranded_term
     )
@@ -22,6 +26,10 @@ def make_cluster(term, *, stranded_term):
 
 
 def poll_as_master(policy, times, *, term=1, stranded_term=1, can_elect=True):
+    """Update the policy at each of ``times``, as the master of ``term``.
+
+    The secondary reports a client that cannot reach the master of ``stranded_term`` (0 for none).
+    """
     cluster = make_cluster(term, stranded_term=stranded_term)
     for now in times:
         policy.update(cluster, now, is_master=True, can_elect=can_elect)
@@ -44,6 +52,10 @@ def step_aside_and_return(policy, term, started_at):
 
 
 def test_client_that_retries_all_night_causes_at_most_six_handovers():
+    """A client cannot reach the primary, which therefore gives up the master role repeatedly.
+
+    It waits longer each time before it returns, so six handovers take more than twelve hours.
+    """
     policy = HandoverPolicy()
     now = 0
     for handover in range(6):
@@ -52,6 +64,7 @@ def test_client_that_retries_all_night_causes_at_most_six_handovers():
 
 
 def test_backoff_is_reset_after_two_quiet_days():
+    """After two days without a handover, the primary returns as quickly as after its first one."""
     policy = HandoverPolicy()
     first_delay_s = step_aside_and_return(policy, 1, 0)
     later = int(48 * HOUR_S)
@@ -59,6 +72,10 @@ def test_backoff_is_reset_after_two_quiet_days():
 
 
 def test_report_that_is_withdrawn_after_stall_is_ignored():
+    """The master stalls twice. Each time, the standby reports for 0.3 s that it is unreachable.
+
+    Such brief reports must not make it give up its role.
+    """
     policy = HandoverPolicy()
     poll_as_master(policy, [0], stranded_term=0)
     for stall_ends_at in (10, 20):
@@ -68,12 +85,14 @@ def test_report_that_is_withdrawn_after_stall_is_ignored():
 
 
 def test_report_about_previous_term_is_ignored():
+    """A client that could not reach the previous master is no reason for this one to step aside."""
     policy = HandoverPolicy()
     poll_as_master(policy, range(20), term=2, stranded_term=1)
     assert not policy.stepped_aside_term
 
 
 def test_master_stays_while_elections_are_blocked():
+    """A client cannot reach the master, but no other server could be elected in its place."""
     policy = HandoverPolicy()
     poll_as_master(policy, range(20), can_elect=False)
     assert not policy.stepped_aside_term

@@ -90,6 +90,7 @@ def test_checkin_usage_request_or_unknown_renewal_is_never_stranded(client_reque
 
 @pytest.mark.parametrize("other_term", [CURRENT_TERM - 1, CURRENT_TERM + 1])
 def test_client_that_lost_master_of_other_term_is_not_stranded(other_term):
+    """Its waiting request concerns another master, so it does not show that this one is cut off."""
     assert find_stranded([make_checkout()], waited_s=20, after_term=other_term) == []
 
 

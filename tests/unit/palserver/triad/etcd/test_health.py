@@ -74,6 +74,7 @@ def test_certificate_error_is_not_blamed_on_firewall_or_startup():
 
 @pytest.mark.parametrize("is_local_down", [True, False])
 def test_lost_quorum_is_blamed_on_local_member_only_while_it_is_down(is_local_down):
+    """Only one etcd member responds. A local fault is the cause only if that one is a peer."""
     leaderless = EtcdError("no leader", code=14)
     responses = (CONNECT_FAILED, leaderless) if is_local_down else (leaderless, CONNECT_FAILED)
     health = EtcdHealthMonitor(make_client_with_members(*responses, CONNECT_FAILED))

@@ -67,6 +67,10 @@ def test_incompatible_local_etcd_is_rejected_with_version_to_install(
 
 
 def test_version_mismatch_is_reported_even_after_older_members_crash():
+    """Member a is upgraded to 3.5 and then to 3.6, at which point its 3.4 peers go down.
+
+    The warning must still name their last known version.
+    """
     # The version of each member. An empty one means that the member is down.
     versions = dict.fromkeys(["http://a:1", "http://b:1", "http://c:1"], "3.4.23")
 

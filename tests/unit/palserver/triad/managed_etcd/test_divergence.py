@@ -59,6 +59,7 @@ def make_state(revision, *, is_linearizable=False, **checkpoints):
     ],
 )
 def test_states_have_diverged_only_if_neither_can_precede_other(peer, expected):
+    """An etcd member that is merely ahead or behind has not diverged from the local one."""
     # Servers a and b have each written a checkpoint, given as (number, revision).
     local = make_state(revision=50, a=(100, 40), b=(101, 45))
     assert have_diverged(local, peer) is expected

@@ -37,6 +37,7 @@ def test_alert_names_remote_peer_rejected_for_certificate_mismatch(peer, error, 
     ],
 )
 def test_exit_of_one_member_is_explained_without_advising_rebuild(error, expected):
+    """etcd's fatal log line becomes a cause, which must not advise rebuilding the cluster."""
     line = f'{{"level":"fatal","msg":"discovery failed","error":"{error}"}}'
     cause = explain_exit(line, "Open the ports.")
     assert expected in cause

@@ -31,6 +31,7 @@ def warns_after_retries(at_startup, current, after_term):
 
 
 def test_no_rollback_warning_right_after_etcd_rebuild(after_term):
+    """The warning advises rebuilding etcd, so client retries just after that must not repeat it."""
     at_startup = make_lineage(repaired_s=0)
     current = make_lineage(repaired_s=clock.wall_s())
     assert not warns_after_retries(at_startup, current, after_term)

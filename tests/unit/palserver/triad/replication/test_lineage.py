@@ -70,7 +70,10 @@ def test_term_after_restore_increases_with_time_and_tolerates_bad_clock(founded_
 
 
 def test_first_election_without_metadata_row_counts_as_gap():
-    """A copy that missed the cluster ID would give the triad a new one after a restore."""
+    """A replica that receives the first election without its metadata must detect the loss.
+
+    That row has the cluster ID. A copy without it would give the triad a new one after a restore.
+    """
     empty = SeatTableLineage()
     elected = empty.with_new_term(1, servers=["a", "b", "c"], wall_s=0.0, local_meta=empty.meta)
     assert empty.with_changes(elected.to_rows()).directly_follows(empty)
@@ -80,6 +83,7 @@ def test_first_election_without_metadata_row_counts_as_gap():
 
 
 def test_merge_with_lagging_copy_keeps_later_writes():
+    """A copy that missed five writes of term 1 is merged in. They must still count as included."""
     lagging = start_term(SeatTableLineage(), 1)
     later_write = lagging.last_write._replace(writes=5)
     current = start_term(SeatTableLineage(later_write, lagging.meta), 2)

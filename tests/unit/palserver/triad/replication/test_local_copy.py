@@ -21,7 +21,10 @@ def failing_copy(tmp_path, monkeypatch):
 
 
 def test_deletions_of_unsaved_rows_do_not_fill_write_buffer(failing_copy):
-    """The disk rejects writes. It already holds the three other rows that are expected below."""
+    """While the disk rejects writes, deleting rows that it never stored must buffer nothing.
+
+    Only the row "new" stays buffered. The disk already holds the three other expected rows.
+    """
     failing_copy.update({"new": b"2"})
     failing_copy.update({"finished": b"2"})
     # A value of None deletes the row.
