@@ -36,9 +36,11 @@ async def check_saved_state(fixture_dir, peer_response):
 
 
 def test_released_checkpoints_raise_no_alert_when_peers_agree(fixture_dir, peer_response):
+    """An earlier release's checkpoints file must not make etcd look diverged after an upgrade."""
     assert asyncio.run(check_saved_state(fixture_dir, peer_response)) == []
 
 
 def test_released_checkpoints_raise_alert_when_peer_has_lost_key(fixture_dir, peer_response):
+    """Checkpoints that an earlier release saved must still reveal that etcd has diverged."""
     del peer_response["kvs"][0]
     assert asyncio.run(check_saved_state(fixture_dir, peer_response)) == ["etcd-diverged"]

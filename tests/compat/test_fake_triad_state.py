@@ -114,7 +114,10 @@ disk.open_log()
     ],
 )
 def test_crash_during_migration_loses_no_state(step, state_dir, tmp_path):
-    """A child process migrates the state, and calls ``os._exit(9)`` in the function ``step``."""
+    """A crash at any step of the format migration must leave state that still loads in full.
+
+    A child process migrates the state, and calls ``os._exit(9)`` in the function ``step``.
+    """
     # Migrate a copy without a crash, and check that it is a meaningful baseline.
     expected = load_state(shutil.copytree(state_dir, tmp_path / "undisturbed"))
     assert len(expected.records) == 5
@@ -129,7 +132,10 @@ def test_crash_during_migration_loses_no_state(step, state_dir, tmp_path):
 
 
 def test_truncated_log_stays_marked_incomplete_after_migration(state_dir):
-    """The second load imitates a node that crashed right after migrating."""
+    """Rewriting a truncated log in the new format must not hide that records were lost.
+
+    The first load migrates the log. The second imitates a restart right after that.
+    """
     log = state_dir / "table.log"
     log.write_bytes(log.read_bytes()[:-10])
     for state in (load_state(state_dir), load_state(state_dir)):
@@ -139,7 +145,7 @@ def test_truncated_log_stays_marked_incomplete_after_migration(state_dir):
 
 
 def test_unflushed_log_stays_marked_incomplete_after_migration(state_dir):
-    """A reboot may have lost records, and the migration's own fsync does not bring them back."""
+    """A log written without fsync may lose records in a reboot. Migration must not hide that."""
     change_header(state_dir / "table.log", fsync=False)
     assert load_state(state_dir).may_lack_records
 

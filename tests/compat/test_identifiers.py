@@ -47,8 +47,11 @@ def test_listed_identifiers_exist_in_latest_release(package):
     assert not unreleased, f"Remove {unreleased} from {IDENTIFIERS_FILE.name} until released."
 
 
-def test_renamed_identifier_is_reported_as_missing(tmp_path):
-    """The old spelling survives only in a variable name and a message, which must not count."""
+def test_identifier_check_reports_renamed_identifier_as_missing(tmp_path):
+    """A released identifier counts as present only if it is a whole string literal.
+
+    The sample keeps "loan", but has "idle_s" only as a variable name and inside a message.
+    """
     package = tmp_path / "palserver"
     package.mkdir()
     (package / "fields.py").write_text(

@@ -97,6 +97,7 @@ def test_python_api_is_backward_compatible(commit):
     """Compare names, attributes, parameters, defaults and the base classes of errors."""
     old = api_stubs(release_source(commit))
     new = api_stubs(CURRENT_SOURCE)
+    # Make sure that the release's API was really recorded.
     assert "def checkout(feature, *" in old["palclient"]
     allowed = ALLOWED_CHANGES.get(commit, ()) + ALLOWED_ON_WINDOWS
     changes = [
@@ -168,6 +169,7 @@ def test_command_line_flags_are_backward_compatible(commit):
     """Each flag accepts the same values as before, and no command has a new required flag."""
     old = describe_flags(release_source(commit))
     new = describe_flags(CURRENT_SOURCE)
+    # Make sure that the release's flags were really recorded.
     assert "palclient status: --json with 0 values" in old["accepts"]
     accepted = set(new["accepts"])
     # "--flag=*" accepts any value, so it covers every "--flag=choice".
@@ -184,6 +186,7 @@ def test_released_flag_abbreviations_keep_their_meaning(commit):
     """A new flag can shadow an abbreviation or make it ambiguous. If so, add a hidden alias."""
     old = describe_flags(release_source(commit))
     new = describe_flags(CURRENT_SOURCE)
+    # Make sure that the release's flags and abbreviations were really recorded.
     assert "palserver service: --hosted with 0 values" in old["accepts"]
     assert "palclient status: --js means --json" in old["abbreviations"]
     missing = sorted({*old["abbreviations"]} - {*new["abbreviations"]})

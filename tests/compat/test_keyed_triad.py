@@ -58,9 +58,10 @@ def can_query_etcd(triad, node, cert_dir):
 
 @needs_addresses
 def test_old_and_new_etcd_members_accept_each_others_certificates(fixture_dir, triad):
-    """Only one server of each version runs, so a checkout needs their etcd members to connect.
+    """A triad can be upgraded one server at a time, without losing a seat.
 
-    The new server is started by the release's systemd unit, which has no ``--with-etcd``.
+    Only one server of each version runs at first, so a checkout needs their etcd members to
+    connect. The new server is started by the release's systemd unit, which has no ``--with-etcd``.
     """
     old, _, new = triad.nodes
     old.environment["PYTHONPATH"] = str(release_source(fixture_dir.parent.name).directory)
@@ -112,7 +113,11 @@ def test_released_etcd_json_decides_between_managed_and_external_etcd(fixture_di
 
 @needs_addresses
 def test_released_windows_service_command_without_etcd_flag_is_accepted(fixture_dir, triad):
-    """On Linux, ``service`` prints a systemd unit, which shows how the flags were parsed."""
+    """The command line of a Windows service that an earlier release installed must still parse.
+
+    On Linux, ``service`` prints a systemd unit, which shows how the flags were parsed.
+    """
+    # The stored command belongs to the tertiary, lic3.
     node = triad.nodes[2]
     install_version(CURRENT_SOURCE, node)
     node.environment["PATH"] = ETCD_SEARCH_PATH

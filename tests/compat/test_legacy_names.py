@@ -59,7 +59,10 @@ def test_released_fault_class_can_be_added_listed_and_healed(name, node):
 
 
 def test_file_change_accepts_legacy_hunk_argument(tmp_path):
-    """``hunk``, the predecessor of ``diff``, keeps any text through ``replace`` and pickling."""
+    """Code that builds a redirect's ``FileChange`` with ``hunk``, now ``diff``, must keep working.
+
+    Any text passed as ``hunk`` must be returned unchanged, even after copying and pickling.
+    """
     (tmp_path / "a.ini").write_text("[License]\nSERVERNAME=1@old\n")
     (change,) = plan_redirect(tmp_path, to="1@new").changes
     assert replace(change, diff="", hunk=change.hunk) == change
@@ -69,6 +72,7 @@ def test_file_change_accepts_legacy_hunk_argument(tmp_path):
 
 
 def test_surroundings_argument_is_alias_of_environment():
+    """Both functions still accept ``surroundings``, the old name of their ``environment``."""
     surroundings = Surroundings(
         environ={"PALCLIENT_SERVERNAME": "1@a", "LM_LICENSE_FILE": "1@b"},
         application_directory=lambda: None,
@@ -76,11 +80,13 @@ def test_surroundings_argument_is_alias_of_environment():
         registry=tuple,
     )
     assert str(palclient.find_servername(surroundings=surroundings).servername) == "1@a"
+    # find_outranking lists the settings that override the INI file in FLEXnet programs.
     assert [setting.value for setting in find_outranking(surroundings=surroundings)] == ["1@b"]
 
 
 def test_retry_policy_keeps_legacy_unhurried_method_and_luck_argument():
-    """``luck`` is the first release's name for the ``random`` argument of ``delay_s``."""
+    """``unhurried`` and ``luck`` are the first release's names for ``relaxed`` and ``random``."""
     policy = palclient.RetryPolicy(probe_s=2).unhurried()
     assert policy.stagger_s == 2
+    # After one failure, the delay is probe_s plus the maximum jitter of 25%.
     assert policy.delay_s(1, lambda: 1) == policy.delay_s(1, luck=lambda: 1) == 2.5

@@ -69,6 +69,7 @@ def test_client_and_fake_triad_of_different_versions_interoperate(
             sources["client"], tmp_path, "application", *publisher_keys
         ) as application:
             assert application.stdout.readline() == "holding\n"
+            # Trigger a failover. The application exits with 0 only if its lease survives.
             servers.stdin.write("kill\n")
             assert application.wait(120) == 0
 
@@ -151,7 +152,10 @@ def test_released_client_verifies_seats_from_several_license_files(commit, tmp_p
 @pytest.mark.slow
 @pytest.mark.parametrize("commit", SERVER_RELEASES)
 def test_released_client_keeps_seats_when_renewal_license_starts(commit, tmp_path):
-    """The license text that the client verifies changes at midnight, without a reread."""
+    """A running client of an earlier release keeps its lease when a renewal license takes over.
+
+    The license text that the client verifies then changes at midnight, without a reread.
+    """
     publisher_key = new_key()
     server_key = new_key()
     write_key(str(tmp_path / "own.pem"), server_key)
@@ -176,6 +180,7 @@ def test_released_client_keeps_seats_when_renewal_license_starts(commit, tmp_pat
             release_source(commit), tmp_path, "long_lease", *arguments
         ) as application:
             assert application.stdout.readline() == "holding\n"
+            # Check today, and three days later, when the renewal has started.
             for wall_clock_jump_s, expires in ((0, old_expiry), (3 * DAY_S, new_expiry)):
                 server.exec_python(f"wall_clock_jump_s = {wall_clock_jump_s}")
                 # The application prints a new checkout's expiry, and whether its first lease is

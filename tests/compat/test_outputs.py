@@ -45,6 +45,8 @@ def test_recorded_commands_cover_every_exit_code(current_outputs):
 
 
 def test_json_failures_have_error_string_code_and_exit_code(current_outputs):
+    """Scripts rely on these three fields in the output of every failed ``--json`` command."""
+    # Each operation's output is recorded as lines of the form ".field" and ".field: type".
     failures = [
         fields
         for operation, fields in current_outputs.items()

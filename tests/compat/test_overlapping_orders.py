@@ -118,6 +118,7 @@ def test_0_3_0_serves_newly_issued_order_despite_expired_supersede_line(tmp_path
     """
     with ReleasedServerProcess(tmp_path, release_source("3c9e8fe3"), "--license", tmp_path) as old:
         key = PublisherKey(PUBLISHER_KEY)
+        # Reuse the SERVER and VENDOR lines.
         header = "\n".join(old.license_file.read_text().splitlines()[:2])
         expired_line = f"FEATURE F {old.vendor} 1.0 1-jan-2020 2 ISSUED=1-jan-2019 SUPERSEDE"
         old.license_file.write_text(make_signed_license(PUBLISHER_KEY, header, expired_line))

@@ -36,13 +36,19 @@ def test_pickle_program_covers_every_released_value_class(release_output):
 
 
 def test_released_values_load_in_current_version(release_output, tmp_path):
-    """Each value is a list of "field = value" lines. The current version may add fields."""
+    """Values pickled by the latest release keep every field when this version unpickles them.
+
+    Each value is described as a list of "field = value" lines. This version may add fields.
+    """
     loaded = run_pickle_program(CURRENT_SOURCE, tmp_path, release_output)["loaded"]
     for name, original in release_output["own"].items():
         assert set(original) <= set(loaded[name]), (name, loaded[name])
 
 
 def test_current_values_load_in_release(release_output, current_output):
-    """Each value is a list of "field = value" lines. The release may know fewer fields."""
+    """The latest release can unpickle this version's values, and sees the same field values.
+
+    Each value is described as a list of "field = value" lines. The release may know fewer fields.
+    """
     for name in release_output["own"]:
         assert set(release_output["loaded"][name]) <= set(current_output["own"][name]), name

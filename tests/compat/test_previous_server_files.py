@@ -83,7 +83,10 @@ def test_serving_server_only_warns_of_previous_servers_after_upgrade(server):
 
 @pytest.mark.parametrize("server", ["moved-served"], indirect=True)
 def test_server_waits_for_previous_server_if_only_servers_json_remains(server):
-    """``servers.json`` names the previous server, but does not record that the wait has ended."""
+    """A replacement server grants no seats while its predecessor runs, unless it served before.
+
+    The two deleted files record that it did. ``servers.json`` only names the predecessor.
+    """
     (server.settings.state_dir / "served.json").unlink()
     (server.settings.state_dir / "waits.json").unlink(missing_ok=True)
     assert server.start().checkout("a") == "no-quorum"
@@ -92,6 +95,7 @@ def test_server_waits_for_previous_server_if_only_servers_json_remains(server):
 @since_0_7_0
 @pytest.mark.parametrize("server", ["moved-served"], indirect=True)
 def test_released_waits_json_prevents_second_wait_for_previous_server(server):
+    """A replacement server that already waited for its predecessor serves after an upgrade."""
     # Leave waits.json as the only record that the wait has ended.
     (server.settings.state_dir / "served.json").unlink()
     assert server.start().checkout("a") == 201
@@ -107,6 +111,7 @@ def test_dismissed_split_brain_warning_stays_dismissed_after_upgrade(server):
 @since_0_7_0
 def test_hostid_is_parsed_from_released_single_server_status(fixture_dir):
     (status,) = json.loads((fixture_dir / "moved-served" / "statuses.json").read_text())
+    # The release's server had a license with the host ID "ANY".
     assert status_probe.parse_status(status["node"], status).hostid == "ANY"
 
 

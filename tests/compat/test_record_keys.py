@@ -235,6 +235,7 @@ def test_palserver_ini_keeps_its_keys():
 
 
 def test_peer_messages_have_pinned_keys_and_released_kinds():
+    """The messages between fake nodes are a wire format, so OBJECT_KEYS must list each class."""
     messages = get_args(peer_messages.Message)
     assert set(messages) <= OBJECT_KEYS.keys()
     assert {cls.kind for cls in messages} == {"heartbeat", "vote", "append", "table", "transfer"}

@@ -352,7 +352,12 @@ def test_single_server_preserves_released_outputs(commit, current_outputs, tmp_p
     "commit", [commit for commit in SERVER_RELEASES if commit in COMPARED_RELEASES]
 )
 def test_triad_preserves_released_outputs_and_etcd_keys(commit, tmp_path):
-    """New keys are allowed. Each version also restores the other's seats, as in an upgrade."""
+    """The current triad produces every output and etcd key that an earlier release's triad does.
+
+    `record_triad_outputs` asserts that against its last argument. It also restarts the triad as the
+    other version, which must restore the seats.
+    """
     old = record_triad_outputs(release_source(commit), CURRENT_SOURCE, tmp_path / "old", {})
+    # Make sure that the recording captured short-lived keys too.
     assert {"live/asked/* with a lease", "live/released without a lease"} <= old["etcd"]
     record_triad_outputs(CURRENT_SOURCE, release_source(commit), tmp_path / "new", old)

@@ -245,7 +245,10 @@ def test_upgraded_triad_reuses_managed_etcd_data_directory(commit, tmp_path):
 
 @needs_linux("systemd")
 def test_released_systemd_unit_starts_and_reloads_server(fixture_dir, tmp_path):
-    """The test plays the part of systemd for a ``Type=notify`` unit."""
+    """A unit file that an earlier release generated can start, reload and stop this version.
+
+    The test plays the part of systemd for a ``Type=notify`` unit.
+    """
     unit = (fixture_dir / "palserver.service").read_text().replace("/FOLDER", str(tmp_path))
     (tmp_path / "a.opt").write_text("")
     with (
@@ -261,6 +264,7 @@ def test_released_systemd_unit_starts_and_reloads_server(fixture_dir, tmp_path):
         assert b"READY=1" in notify_socket.recv(1024)
         # The unit has --alias lic.example and --ttl 77.
         assert server.checkout(headers={"Host": "lic.example"}).body["ttl_s"] == 77
+        # The unit's reload command must apply a new rule in its options file.
         (tmp_path / "a.opt").write_text("EXCLUDE F USER bob\n")
         reload = unit_command(unit, "ExecReload")
         subprocess.run(
@@ -277,7 +281,10 @@ def test_released_systemd_unit_starts_and_reloads_server(fixture_dir, tmp_path):
 
 @needs_linux("`service` prints the parsed flags only there")
 def test_released_windows_service_command_is_accepted_with_all_flags(fixture_dir, tmp_path):
-    """On Linux, ``service`` prints a systemd unit, which shows how the flags were parsed."""
+    """Every flag of a Windows service that an earlier release installed must still take effect.
+
+    On Linux, ``service`` prints a systemd unit, which shows how the flags were parsed.
+    """
     args = (fixture_dir / "windows-service.txt").read_text().split()
     assert args[:6] == ["PYTHON", "-m", "palserver", "service", "--hosted", "--name=palserver"]
     result = run_installed_palserver(
@@ -285,5 +292,6 @@ def test_released_windows_service_command_is_accepted_with_all_flags(fixture_dir
     )
     assert result.returncode == 0, result.stderr
     exec_start = " ".join(unit_command(result.stdout, "ExecStart")) + " "
+    # After the six fixed arguments, flags and their values alternate.
     for flag, value in zip(args[6::2], args[7::2], strict=True):
         assert f" {flag} {value} " in exec_start

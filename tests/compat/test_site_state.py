@@ -114,11 +114,15 @@ def test_released_unit_and_settings_file_restore_full_server_state(fixture_dir, 
 
 @needs_linux("`service` prints the parsed flags only there")
 def test_released_windows_service_command_with_settings_file_is_accepted(fixture_dir, server):
-    """On Linux, ``service`` prints a systemd unit, which shows how the flags were parsed."""
+    """A Windows service that an earlier release installed with ``--config`` keeps that file.
+
+    On Linux, ``service`` prints a systemd unit, which shows how the flags were parsed.
+    """
     line = (
         (fixture_dir / "windows-service.txt").read_text().replace("/FOLDER", str(server.directory))
     )
     args = line.split()
+    # [3:] skips "python -m palserver".
     assert args[3:7] == ["service", "--hosted", "--name=palserver", "--config"]
     result = run_installed_palserver(server, *args[3:], "--user=palserver")
     assert result.returncode == 0, result.stderr
@@ -148,6 +152,7 @@ def test_client_completes_borrow_extension_interrupted_in_release(seat_file, ser
     server.start()
     with palclient.Client(server.servername, holder=BORROWER, timeout=TRIAD_TIMEOUT_S) as client:
         (before,) = client.borrowed()
+        # A checkout makes the client resume the extension.
         client.checkout("F").checkin()
         wait_until(
             lambda: client.borrowed()[0].until != before.until, "the extension", TRIAD_TIMEOUT_S
@@ -163,7 +168,10 @@ def test_client_completes_borrow_extension_interrupted_in_release(seat_file, ser
 
 @needs_linux("flock")
 def test_client_honors_released_lock_files_of_borrowed_seat(seat_file, server):
-    """The test holds the locks as an application running the earlier release would."""
+    """Applications of two versions on one computer must lock a borrowed seat the same way.
+
+    The test holds the locks as an application running the earlier release would.
+    """
     import fcntl
 
     def connect(holder):

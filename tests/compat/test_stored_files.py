@@ -47,6 +47,7 @@ def test_released_redirect_journal_can_be_undone(append_second_run):
 @pytest.mark.usefixtures("released_files")
 @pytest.mark.parametrize("released_files", RELEASES[2:], indirect=True)
 def test_undo_of_released_journal_restores_registry_value_and_file(monkeypatch):
+    """An earlier release's journal records a redirect from 1@old to 1@new, which is undone."""
     key = r"HKLM\SOFTWARE\FLEXlm License Manager"
     fake_registry = FakeRegistry()
     monkeypatch.setattr(registry, "get_registry", lambda: fake_registry)
@@ -75,7 +76,11 @@ def test_newer_journal_format_is_rejected_and_left_unchanged(options, capsys):
     "option,paths", [("--list", ["a.ini", "missing.ini"]), ("--only-failed", ["missing.ini"])]
 )
 def test_redirect_reads_file_list_from_released_report(report, option, paths, capsys):
-    """The release's ``report.csv`` must also be recognized as a report that may be overwritten."""
+    """An earlier release's report can select the files to redirect, and can be overwritten.
+
+    The report lists a.ini as changed, and missing.ini as failed.
+    """
+    # The exit code is 1 because missing.ini fails again.
     assert main(["redirect", option, report, "--port", "2", "--json", "--report=report.csv"]) == 1
     assert [row["path"] for row in json.loads(capsys.readouterr().out)["files"]] == paths
 
@@ -84,7 +89,10 @@ def test_redirect_reads_file_list_from_released_report(report, option, paths, ca
 @pytest.mark.parametrize("released_files", RELEASES[7:], indirect=True)
 @pytest.mark.parametrize("report", ["search.csv", "search.json"])
 def test_retry_from_released_report_distinguishes_named_and_searched_files(report, capsys):
-    """All files now hold mail settings, which redirect changes only in explicitly named files."""
+    """A retry honors how an earlier release found each failed file: by name or by a search.
+
+    All files now hold mail settings, which redirect changes only in explicitly named files.
+    """
     Path("apps").mkdir()
     for name in ("apps/mail.ini", "apps/searched.ini", "named.ini"):
         Path(name).write_text("[SMTP]\nServerName=smtp.example.com\n")
@@ -107,13 +115,14 @@ def test_released_license_verifies_unless_modified():
 
 
 @pytest.mark.parametrize("commit", RELEASES)
-def test_release_verifies_license_signed_by_current_version_with_its_key(commit):
-    """The release generates the key during the test, so it need not be in the repository."""
+def test_current_version_signs_with_released_key_and_release_verifies_license(commit):
+    """A publisher keeps the signing key after an upgrade, and old clients accept new licenses."""
 
     def run_release(line):
         release_source(commit).run("command", *line.split())
 
     options = "--servers 27000@lic1 --hostids 0000000000a1 --feature F=1 --key key.pem"
+    # This makes the release generate key.pem.
     run_release(f"license new old.dat {options}")
     key = Path("key.pem").read_bytes()
     assert main(f"license new new.dat {options}".split()) == 0
@@ -161,7 +170,7 @@ def test_released_borrowed_seat_is_verified_and_used_offline(seat_file, offline_
 
 
 def test_newer_borrowed_seat_format_is_rejected_and_left_unchanged(seat_file, offline_client):
-    """Its fields may have other meanings, so it must not be deleted as expired."""
+    """A seat file from a later version is not used, nor deleted although it looks expired."""
     newer = json.dumps({"format": "palclient borrowed seat 99", "until": 0, "more": 1})
     seat_file.write_text(newer)
     assert [seat.problem for seat in offline_client.borrowed()] == [

@@ -128,8 +128,12 @@ def test_released_keys_renew_and_remain_usable_by_release(subscriber):
 
 
 def test_renewing_one_key_preserves_stored_outcomes_of_other_keys(subscriber):
-    """A release treats the key file as empty if it contains an unknown renewal outcome."""
+    """After this version rewrites the key file, the release still reads each key's last outcome.
+
+    A release treats the key file as empty if it contains an unknown renewal outcome.
+    """
     subscriber.install_key_file()
+    # By day 40 the license has expired, so acquiring the feature ACCEPTED renews its key.
     subscriber.set_day(day=40)
     subscriber.acquire("ACCEPTED")
     assert subscriber.read_keys_with_release()[1] == {
@@ -138,7 +142,7 @@ def test_renewing_one_key_preserves_stored_outcomes_of_other_keys(subscriber):
 
 
 def test_renewal_by_release_counts_toward_daily_shop_call_limit(subscriber):
-    """The release renewed this key on day 0, and its license has a month left."""
+    """An earlier release renewed the key on day 0, so this version waits a day to renew again."""
     subscriber.install_key_file()
     options = {"license_file": "license.lic", "publisher_keys": subscriber.publisher_keys}
     for day, expected_calls in ((0.5, 0), (1.5, 1)):
@@ -239,7 +243,7 @@ def test_key_file_is_written_under_same_lock_as_in_release(subscriber, monkeypat
 
 
 def test_released_command_line_trial_keeps_its_start_date(subscriber):
-    """The release created it with ``--trial-days 14``, and first used it on day 0."""
+    """A 14-day trial that an earlier release issued and started on day 0 does not start over."""
     options = {
         "trial_file": "trial.lic",
         "publisher_keys": subscriber.publisher_keys,
@@ -256,10 +260,11 @@ def test_released_command_line_trial_keeps_its_start_date(subscriber):
 
 @pytest.mark.parametrize("backup_exists", [True, False])
 def test_backup_of_replaced_server_license_has_same_name_as_in_release(subscriber, backup_exists):
-    """The user restores a license that the release backed up, then installs over it again.
+    """Installing over a server license backs it up under the name that an earlier release chose.
 
-    An existing backup is neither changed nor duplicated.
+    The release's backup of the same file is therefore neither changed nor duplicated.
     """
+    # Restore the server license, for feature F, from the release's backup.
     (backup,) = Path().glob("mixed.lic.*.old")
     content = backup.read_bytes()
     assert [line.name for line in read_license_file(backup).features] == ["F"]

@@ -63,6 +63,7 @@ def test_catalogs_since_0_7_0_lose_no_translation(commit):
 
 
 def test_reworded_texts_map_to_released_ids_with_same_placeholders():
+    """Each ``RELEASED_IDS`` entry must map a text that is in use to an ID that was released."""
     released_ids = set().union(
         *(message_ids(release_source(commit)) for commit in DESKTOP_RELEASES)
     )
@@ -74,7 +75,10 @@ def test_reworded_texts_map_to_released_ids_with_same_placeholders():
 
 
 def test_current_message_id_takes_precedence_over_released_id():
-    """``RELEASED_IDS`` maps reworded texts to their old IDs. The stub translates ID to "<ID>"."""
+    """If a catalog has both wordings of a reworded text, the current one's translation is used.
+
+    ``RELEASED_IDS`` maps reworded texts to their old IDs. The stub translates ID to "<ID>".
+    """
     install_translation(StubCatalog({*RELEASED_IDS, *RELEASED_IDS.values()}))
     assert [translate_template(text) for text in RELEASED_IDS] == [
         f"<{text}>" for text in RELEASED_IDS
@@ -88,7 +92,10 @@ def test_untranslated_reworded_text_uses_current_english_wording(catalog):
 
 
 def test_default_gettext_catalog_falls_back_to_released_ids(monkeypatch):
-    """The catalog has only the oldest ID of each reworded text, and translates it to "<ID>"."""
+    """Without ``install_translation``, a reworded text is still translated through its old ID.
+
+    The catalog has only the oldest ID of each reworded text, and translates it to "<ID>".
+    """
     catalog = StubCatalog(set(RELEASED_IDS.values()) - RELEASED_IDS.keys())
     monkeypatch.setattr(gettext, "dgettext", lambda _domain, text: catalog.gettext(text))
     for text in RELEASED_IDS:

@@ -71,7 +71,7 @@ def test_released_trial_keeps_its_start_date(checkout_after):
 
 @since_0_4_0
 def test_released_trial_with_id_keeps_separate_start_date(checkout_after):
-    """This 30-day trial started on day 10, after another trial of the same feature."""
+    """A second 30-day trial, which a release started on day 10, still expires on its own date."""
     checkout_after("T", "second-trial.lic", days=35)
     with pytest.raises(palclient.PalError, match="trial has ended"):
         checkout_after("T", "second-trial.lic", days=41)
@@ -79,7 +79,11 @@ def test_released_trial_with_id_keeps_separate_start_date(checkout_after):
 
 @since_0_4_0
 def test_released_trial_keeps_start_date_under_new_publisher_key(checkout_after):
-    """Only the record in ``local/trials`` can be found without the previous key."""
+    """Signing a trial with a new key must not restart a trial that an earlier release began.
+
+    Of the release's records, only the one in ``local/trials`` can be found without the old key.
+    """
+    # Replace the trial's signature.
     key = new_key()
     line = Path("trial.lic").read_text().partition("SIGN=")[0].rstrip("\\\n ")
     Path("trial.lic").write_text(make_signed_license(key, "", line))
@@ -98,6 +102,7 @@ def test_released_trial_is_refused_if_clock_is_before_issue_date(checkout_after)
 
 @since_0_4_0
 def test_reminder_shown_by_release_is_not_repeated_within_one_day(metadata, monkeypatch):
+    # The release showed an expiry reminder on day 0. claim_reminder returns whether one is due.
     for days, is_due in ((0.5, False), (1.5, True)):
         set_clock(monkeypatch, metadata["wall_s"] + days * DAY_S)
         assert find_function("claim_reminder")("Sketch") == is_due
@@ -125,6 +130,7 @@ def test_installing_license_preserves_licenses_installed_by_release(metadata, mo
     palclient.install_license(text, license_file="installed.lic", publisher_keys=keys)
     options = {"ini_names": ["none.ini"], "timeout": 0}
     with palclient.Client(license_file="installed.lic", publisher_keys=keys, **options) as client:
+        # Each feature is recognized by its vendor string.
         for name, text in (("A", "Köln"), ("B", "b"), ("C", "c")):
             with client.checkout(name) as lease:
                 assert lease.vendor_string == text
@@ -160,11 +166,14 @@ def test_server_saved_by_release_is_found_and_updated_in_same_file():
 @pytest.mark.usefixtures("metadata")
 @pytest.mark.parametrize("metadata", DESKTOP_RELEASES[4:], indirect=True)
 def test_released_backup_of_damaged_ini_is_neither_read_nor_overwritten():
-    """The release moved a file of 32 NUL bytes to ``.damaged``, then saved 1@again."""
+    """Saving over a damaged INI file makes a second backup, and keeps an earlier release's.
+
+    The release moved a file of 32 NUL bytes to ``.damaged``, then saved the server 1@again.
+    """
     config = palclient.find_servername(app="plot")
     assert str(config.servername) == "1@again"
     path = Path(config.path)
-    path.write_bytes(bytes(7))
+    path.write_bytes(bytes(7))  # Damage the file again.
     palclient.save_servername("1@new", app="plot")
     copies = {copy.suffix: copy.read_bytes() for copy in path.parent.glob(f"{path.name}.*")}
     assert copies == {".damaged": bytes(32), ".damaged1": bytes(7)}

@@ -396,6 +396,7 @@ def test_only_lease_table_modifies_lease_records() -> None:
     from palclient.core.lease_record import LeaseRecord
 
     owners = {"palclient.core.lease_record", "palclient.core.lease_table"}
+    # `Lease` itself may set the two fields that track user activity.
     guarded_fields = {*LeaseRecord.__slots__} - {"touched_at", "busy_count"}
     methods = (LeaseRecord.transition, LeaseRecord.set_grant, LeaseRecord.confirm)
     mutators = {method.__name__ for method in methods}
@@ -471,7 +472,10 @@ def test_lazy_imports_are_plain_statements() -> None:
 
 
 def test_formats_and_core_catch_only_named_exceptions() -> None:
-    """Elsewhere, ruff's BLE001 allows a broad ``except`` with a log line or a reason."""
+    """These packages must have no bare ``except``, nor one for Exception or BaseException.
+
+    Elsewhere, ruff's BLE001 allows a broad ``except`` with a log line or a reason.
+    """
     violations = []
     for module in parse_package("palclient"):
         if not any(
@@ -642,6 +646,7 @@ def pinned_versions() -> list[tuple[str, str]]:
 def test_cryptography_49_is_allowed_only_on_platforms_with_wheels(
     extra, system, machine, has_wheel
 ):
+    """From version 49, cryptography needs Rust to install on Intel Macs and 32-bit Windows."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     platform = {"sys_platform": system, "platform_machine": machine}
     allowed = [

@@ -92,7 +92,10 @@ def test_message_writer_and_reader_use_same_constant(constant, writer, reader):
 
 
 def test_html_report_has_title_that_allows_overwriting_it(tmp_path):
-    """Do not update the title: every release recognizes an earlier report by it."""
+    """palserver overwrites an HTML file only if its title marks it as an earlier report.
+
+    Do not update the title: every release recognizes a report by it.
+    """
     title = "<title>Use of seats</title>"
     assert title in page._HEAD
     path = tmp_path / "seats.html"
@@ -105,6 +108,7 @@ def test_html_report_has_title_that_allows_overwriting_it(tmp_path):
 
 
 def test_client_recognizes_wording_of_server_unavailable_errors():
+    """The client picks its advice by matching the server's error text, so the two must agree."""
     assert error_messages.CANNOT_STORE in READ_ONLY.body["detail"]
 
     # The client must classify the standard "no master" messages as having no specific cause.

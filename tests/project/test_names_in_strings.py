@@ -143,6 +143,7 @@ def list_attribute_lookups(path):
 
 
 def test_attributes_named_in_getattr_and_hasattr_exist():
+    """A rename misses names in strings, after which ``getattr`` silently returns its default."""
     missing = []
     for path in list_python_files(*PACKAGES):
         for owner, name in list_attribute_lookups(path):
@@ -157,7 +158,10 @@ def test_attributes_named_in_getattr_and_hasattr_exist():
 
 
 def test_attributes_used_in_console_templates_exist():
-    """Rendering a page finds a stale name only in the branches that it takes."""
+    """Each ``x.name`` in an HTML template must match a name or string in the Python source.
+
+    Rendering a page finds a stale name only in the branches that it takes.
+    """
     templates = sorted((ROOT / "palserver").rglob("*.html"))
     assert templates
     keys = {

@@ -52,6 +52,7 @@ def test_public_names_are_unchanged() -> None:
 def test_public_name_exists_and_has_docstring(name: str) -> None:
     value = getattr(palclient, name)
     assert name == "__version__" or inspect.getdoc(value), f"Add a docstring to palclient.{name}."
+    # Names are imported lazily, and a second lookup must return the same object.
     assert getattr(palclient, name) is value
 
 

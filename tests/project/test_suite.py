@@ -53,6 +53,7 @@ def test_suite_pauses_instead_of_starting_test_just_before_midnight(from_midnigh
 
 
 def test_closed_port_helper_leaves_port_unbound_on_macos(monkeypatch):
+    """macOS ignores connections to a bound port without a listener, instead of refusing them."""
     with monkeypatch.context() as patch, socket.socket() as other:
         patch.setattr(sys, "platform", "darwin")
         with closed_port() as port:

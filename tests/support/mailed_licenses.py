@@ -131,6 +131,7 @@ def check_install(content, existing=EXISTING_LICENSE.encode()):  # noqa: B008 - 
         backups = [backup.read_bytes() for backup in Path(directory).glob("*.old")]
     assert backups in ([], [existing])
     assert signatures & NEW_SIGNATURES
+    # If the old file held the intact existing license, it must be retained or backed up.
     assert signatures >= EXISTING_SIGNATURES or backups or EXISTING_LICENSE.encode() not in existing
     return signatures - EXISTING_SIGNATURES, bool(caught_warnings)
 

@@ -311,6 +311,7 @@ def test_client_request_conforms_to_spec_and_is_parsed_by_server(
     call = server_wire.decode_request(
         method=encoded.method, path=encoded.target, headers=headers, body=encoded.body
     )
+    # The server reads the long poll's wait and term from the headers. Both default to 0.
     assert (call.park_s, call.after_term) == (
         (long_poll.wait_s, long_poll.after_term) if long_poll else (0, 0)
     )
@@ -431,6 +432,7 @@ def test_client_decodes_valid_response_and_ignores_unknown_fields(
     fields: dict[str, Any],
     expected: tuple[str, object] | None,
 ) -> None:
+    """``expected`` is the name and value of an attribute to check on the decoded reply, if any."""
     body = {**COMMON_FIELDS, **fields, "unheard_of": {"deep": [1]}}
     encoded = protocol.encode(client_request)
     errors = response_schema_errors(
@@ -438,6 +440,7 @@ def test_client_decodes_valid_response_and_ignores_unknown_fields(
     )
     assert not errors, f"Update RESPONSES or openapi.yaml: {errors}"
     reply = protocol.decode(client_request, make_response(status, body))
+    # These values come from COMMON_FIELDS.
     assert reply.sender == protocol.NodeInfo(
         node="27000@lic1", role=Role.PRIMARY, cluster="9f1c62d0", term=7
     )

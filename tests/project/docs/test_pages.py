@@ -345,6 +345,10 @@ def test_documented_signature_matches_code(text: str, owner: Any) -> None:
     "owner", [*CLASSES_WITH_DOCUMENTED_SIGNATURES, fakeserver.FakeTriad, fakeserver.FakeNode]
 )
 def test_public_members_and_their_parameters_are_documented(owner: type) -> None:
+    """The reference must mention each public member of the class.
+
+    For a method of a client or lease, one mention must also give its exact parameters and defaults.
+    """
     docs = FAKE_TRIAD_DOCS if owner.__module__.startswith("fakeserver") else API_DOCS
     for name, member in vars(owner).items():
         if name.startswith("_"):

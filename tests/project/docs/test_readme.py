@@ -25,6 +25,7 @@ def _use_temporary_home_and_cwd(tmp_path, monkeypatch):
 
 
 def test_readme_shows_actual_error_for_semicolon_separated_servers():
+    # Turn the sample's "...,27000@..." into "...;27000@...".
     Path(INI_NAME).write_text(readme_block("[License]").replace(",2", ";2"))
     with pytest.raises(ServerNameError) as exc_info:
         find_servername(ini=INI_NAME)

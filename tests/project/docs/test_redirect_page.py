@@ -91,7 +91,9 @@ def test_guide_commands_redirect_clients_and_undo_it(tmp_path: Path) -> None:
             )
             if "--verify" in command:
                 assert triad.servername in clients[0].read_text(encoding="utf-8"), output
+    # The fourth command is a --check before the fleet is redirected.
     assert exit_codes == [0, 0, 0, EXIT_NEEDS_CHANGE, 0, 0, 0, 0, 0], (
         f"Fix the commands in {PAGE.name}, or update this list if one was added or removed."
     )
+    # The guide rolls back every change.
     assert [ini.read_text(encoding="utf-8") for ini in clients] == [old_ini, old_ini]

@@ -85,7 +85,8 @@ def test_publisher_guides_produce_documented_licenses(guide_runner):
 
 
 @pytest.mark.real
-def test_evaluator_gets_seat_from_server_guide_alone(guide_runner):
+def test_evaluation_section_of_server_guide_starts_server_and_gets_seat(guide_runner):
+    """Someone trying out the server needs only the guide's first commands, and no other guide."""
     guide_runner.follow("run-a-server.md", block_range=slice(EVALUATION_BLOCK_COUNT))
     assert guide_runner.output_of("palclient exec") == "I have a seat."
     assert "SKETCH" in ConsoleClient(ProtocolClient(guide_runner.port)).get("/").body
@@ -101,7 +102,7 @@ def test_server_guide_works_with_installed_wheel(guide_runner):
     "command", ["init", "run", "reread", "remove", "report", "events", "password", "service"]
 )
 def test_every_palserver_flag_is_documented(command, capsys):
-    """The etcd flags have a separate page."""
+    """Each flag in a command's ``--help`` must be on the palserver or the etcd reference page."""
     names = ("palserver.md", "server-etcd.md")
     page = "".join((ROOT / "docs" / "reference" / name).read_text("utf-8") for name in names)
     with pytest.raises(SystemExit):

@@ -204,6 +204,7 @@ def test_editor_survives_failover_and_is_read_only_while_seat_is_lost(
         triad.primary.kill()
         child.wait_for_line(f"Sketch: writable: {triad.secondary.endpoint}")
         assert "read-only" not in " ".join(child.stdout_lines[lines_before_failover:])
+        # With the two remaining servers paused, the lease expires.
         for node in triad.nodes[1:]:
             node.pause()
         child.wait_for_line("Sketch (no license): read-only")
@@ -214,12 +215,13 @@ def test_editor_survives_failover_and_is_read_only_while_seat_is_lost(
 def test_idle_editor_releases_seat_and_reclaims_it_on_input(
     start_editor: StartEditor, tmp_path: Path
 ) -> None:
-    """The examples report user activity with ``lease.touch()``."""
+    """The server's idle timeout is 2 s, and the editor reports each "press" as user activity."""
     with ServerProcess(tmp_path) as server:
         server.write_license(SKETCH="permanent 1")
         server.options_file.write_text("TIMEOUTALL 2\n")
         with start_editor(server.start().servername) as child:
             child.wait_for_line("Sketch: writable")
+            # The idle timeout applies only after the first report of activity.
             child.send_line("press")
             child.wait_for_line("Sketch (no license): read-only")
             wait_until(lambda: server.pool("SKETCH")["in_use"] == 0, "the seat is free")
@@ -261,6 +263,7 @@ def test_editor_checks_in_seat_on_close_or_sigterm(
 def test_first_documented_dialog_example_gets_seat(page, triad, screen):
     pytest.importorskip("tkinter")
     example = next(block.text for block in blocks(ROOT / page) if "acquire(" in block.text)
+    # Print the lease's state instead of running the example's application.
     prelude = (
         "import tkinter\n"
         "tkinter.Tk.mainloop = run_the_application = lambda _: print(lease.state.name)\n"
@@ -287,9 +290,10 @@ def test_sample_test_in_desktop_guide_passes(tmp_path: Path) -> None:
 
 @needs_qt_asyncio
 def test_qt_asyncio_monitor_signals_lost_and_reclaimed_seat(triad: FakeTriad) -> None:
-    """Closing the window stops the loop and its tasks, but the seat must still be checked in."""
+    """The child prints its monitor's Qt signals while the servers fail and recover."""
     with PythonProcess(QT_ASYNCIO_PROGRAM, triad.servername, environment=OFFSCREEN) as child:
         child.wait_for_line("held")
+        # Fail over, then pause the two remaining servers until the lease is lost.
         triad.primary.kill()
         triad.wait_for_master()
         for node in triad.nodes[1:]:
@@ -297,6 +301,7 @@ def test_qt_asyncio_monitor_signals_lost_and_reclaimed_seat(triad: FakeTriad) ->
         child.wait_for_line("lost")
         triad.heal()
         child.wait_for_line("held")
+        # Closing the window stops the loop and its tasks, but the seat must still be checked in.
         child.send_line("close")
         assert child.wait_for_exit() == 0
         assert child.stderr == ""

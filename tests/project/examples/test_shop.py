@@ -97,10 +97,11 @@ def test_rejected_activation_raises_with_shop_message(shop, activate):
 
 
 def test_malformed_request_or_wrong_url_is_not_activation_refusal(activation_url):
-    """Neither may look like the shop's decision to refuse a key."""
+    """Only the shop's decision to refuse a key may raise ``ActivationRefused``."""
     with httpx.Client(timeout=WAIT_TIMEOUT_S) as client:
         for body in (b"", b"[]", b"{}", b"\xff", b"[" * 1000):
             assert client.post(activation_url, content=body).status_code == 400
+    # A mistyped URL gets an error page that is not JSON.
     with pytest.raises(json.JSONDecodeError):
         activation.activate("KEY", COMPUTER_A, url=f"{activation_url}d")
 
@@ -167,7 +168,7 @@ def subscribe(shop, days=365):
 
 
 def test_subscription_license_lasts_30_days_capped_by_grace_period(shop, advance_days):
-    """The grace period ends 14 days after the last paid day."""
+    """60 days are paid, plus 14 days of grace, so no license lasts beyond day 74 until renewal."""
     key = subscribe(shop, days=60)
     assert days_left(shop.activate_online(key, COMPUTER_A)) == 30
     advance_days(50)

@@ -124,7 +124,11 @@ def user(shop, activation_url, local_license, monkeypatch):
 
 
 def test_payment_on_last_paid_day_causes_no_prompt(user, shop):
-    """60 days are paid. Each renewal lasts 30 days, but at most until 14 days after that."""
+    """A subscriber who pays on day 60, the last paid day, is never interrupted by the dialog.
+
+    Each start renews the license for 30 days, but at most until day 74, when the grace period ends.
+    The application starts on days 26, 52, 60 and 61.
+    """
     expiry = user.start_without_prompt(after_days=26)
     assert expiry == days_from_today(30)
     expiry = user.start_without_prompt(after_days=26)
@@ -347,6 +351,7 @@ def test_headless_renewal_follows_missed_payment_late_payment_and_refund(service
 def test_renewal_delivers_version_upgrade_of_purchased_key(service, shop):
     key = shop.sell("17", "Example Ltd")
     service.activate_key(key)
+    # The key covers only version 1, so version 2 is unlicensed until the upgrade.
     assert service.expiry_after_renewal(after_days=1, version="2") is None
     shop.upgrade(key, "2")
     # Two days of the one-year term have passed.

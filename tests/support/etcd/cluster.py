@@ -172,6 +172,7 @@ class EtcdCluster:
 
     def _is_serving(self, member):
         """Return whether a member can serve a read. Sleep briefly if not, to slow down polling."""
+        # Any key will do. Only a successful response has a header.
         if "header" in self.call("kv/range", member, key="AA=="):
             return True
         time.sleep(0.1)

@@ -71,7 +71,7 @@ def test_transaction_adds_one_revision_unless_nothing_changes(run):
 
 
 def test_transaction_succeeds_only_if_all_conditions_hold(run):
-    """Comparing a value with None checks that the key is absent."""
+    """One false condition prevents the write. Comparing with None checks that a key is absent."""
 
     async def check_conditions(etcd):
         """Assert that one false condition makes a transaction run its ``otherwise`` branch."""
@@ -221,6 +221,7 @@ def test_revoking_lease_keeps_keys_that_moved_to_another_lease(run):
     """A restarted server overwrites the keys of its previous run under a new lease."""
 
     async def check_revocation(etcd):
+        """Assert that revoking a lease deletes only the keys that are still attached to it."""
         old = await grant_lease(etcd, 600)
         new = await grant_lease(etcd, 600)
         await etcd.transact([etcd.put_op(f"f/{key}", b"1", int(old)) for key in "ab"])

@@ -47,6 +47,7 @@ def _delay_lines(item):
     may_use_servers = item.get_closest_marker("real") or "/integration/" in item.nodeid
 
     def trace_line(frame, event, _argument):
+        """Pause on the first visit to each line, if a server or another thread could be racing."""
         if event == "line" and frame.f_lineno not in seen_lines and os.getpid() == pid:
             seen_lines.add(frame.f_lineno)
             if may_use_servers or set(threading.enumerate()) - earlier_threads:
@@ -54,6 +55,7 @@ def _delay_lines(item):
         return trace_line
 
     def trace_call(frame, _event, _argument):
+        """Trace only the test function and its nested functions, except lambdas."""
         code = frame.f_code
         is_test = code.co_qualname.startswith(item.originalname) and code.co_name != "<lambda>"
         return trace_line if is_test else None

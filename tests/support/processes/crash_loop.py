@@ -67,6 +67,7 @@ class GrantTracker:
         return response.status == 201
 
     def _checkin_random_grant(self, rng):
+        """Check in a random grant, but leave at least one held for the check after the restart."""
         with self.lock:
             if len(self.held) < 2:
                 return

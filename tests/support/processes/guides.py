@@ -51,6 +51,7 @@ class DocumentedCommandRunner:
         self.systemd_unit = None
 
     def _reserve_port(self):
+        """Return a free port, and keep it reserved if a server can still bind it on this system."""
         reserved = self._stack.enter_context(closing(ReservedPort(HOST, 0)))
         port = reserved.address[1]
         if not CAN_RESERVE:
@@ -166,6 +167,7 @@ def follow_and_check_server_guide(guide_runner):
 
     # The first checkout takes three commands on the server and one on the client.
     assert guide_runner.commands_until_checkout == 3 + 1
+    # The server is healthy, and the admin commands show its options file and ann's checkout.
     assert not ProtocolClient(guide_runner.port).status().get("warnings")
     assert "acme.opt" in guide_runner.output_of("palserver check")
     assert "acme.opt" in guide_runner.output_of("reread")
@@ -173,6 +175,7 @@ def follow_and_check_server_guide(guide_runner):
     assert guide_runner.output_of("remove") == "Removed ann@pc7: 1 seat of SKETCH"
     assert "ann" in (guide_runner.directory / "seats.html").read_text()
     assert "Freed by" in guide_runner.output_of("events")
+    # The console, its stylesheet and the monitoring endpoints work in the installed package.
     pages = {"/": "SKETCH", "/console/static/console.css": "color-scheme", "/metrics": "SKETCH"}
     for path, text in pages.items():
         assert text in ConsoleClient(ProtocolClient(guide_runner.port)).get(path).body

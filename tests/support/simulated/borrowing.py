@@ -129,6 +129,7 @@ def make_borrower(tmp_path, monkeypatch):
     """A factory that starts a server with the given license terms, and returns a borrower."""
 
     def factory(seats=1, **overrides):
+        """Start a simulated server with these license terms, and return a borrower that uses it."""
         license_terms = {"seats": seats, "borrow_hours": 9, **overrides}
         simulation = stack.enter_context(
             ClientSimulation(tmp_path, monkeypatch.setattr, Random(0), license_terms)

@@ -8,6 +8,7 @@ def stub_dns_name(monkeypatch, name, addresses):
     real_getaddrinfo = socket.getaddrinfo
 
     def fake_getaddrinfo(host, port, family=0, type=0, proto=0, flags=0):  # noqa: A002, PLR0917
+        """Resolve the stubbed name to its addresses, and pass other lookups to the system."""
         if host not in (name, name.encode()) or flags & socket.AI_NUMERICHOST:
             return real_getaddrinfo(host, port, family, type, proto, flags)
         results = [real_getaddrinfo(address, port, 0, type, proto)[0] for address in addresses]

@@ -103,6 +103,7 @@ class StubServer:
         exc_value: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
+        """Stop accepting, close every connection, and wait for all threads to exit."""
         self.stopping.set()
         with suppress(OSError):  # a connection wakes accept() on every system
             socket.create_connection((self.host, self.port), timeout=JOIN_TIMEOUT_S).close()
@@ -118,6 +119,7 @@ class StubServer:
             assert not thread.is_alive(), f"{thread.name} did not end"
 
     def _accept(self) -> None:
+        """Accept connections until the server stops, and serve each on its own thread."""
         for number in range(MAX_CONNECTIONS):
             sock, _ = self._listener.accept()
             if self.stopping.is_set():
