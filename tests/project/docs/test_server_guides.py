@@ -55,28 +55,61 @@ def test_publisher_guides_produce_documented_licenses(guide_runner):
 
     They are tested together, because the later guides build on the first one's files and server.
     """
-    totals = []
+    follow_publisher_guide(guide_runner)
+
+    guide_runner.follow("web-shop.md")
+    assert_shop_shows_sold_key(guide_runner)
+
+    totals_after_rereads = []
 
     def after_command(command):
-        """Record the seat totals after a reread, and check the guide's 168-hour borrow limit."""
+        """Inspect the server between commands, because later ones replace its license."""
         if "reread" in command:
-            pools = ProtocolClient(guide_runner.port).request("GET", "/v1/usage").body["features"]
-            totals.append({pool["feature"]: pool["total"] for pool in pools})
-        elif command == "python sketch2.py":
-            assert guide_runner.run(f"python -c '{PRINT_BORROW_LIMIT}'") == f"{168 * 3600}\n"
-
-    follow_publisher_guide(guide_runner)
-    guide_runner.follow("web-shop.md")
-    # The shop's record of the sale contains the license key that was sold.
-    assert guide_runner.output_of("shop.py sell") in guide_runner.output_of("shop.py show")
+            totals_after_rereads.append(read_seat_totals(guide_runner))
+        elif command == "python sketch2.py":  # the first checkout of version 2
+            assert_version_upgrade_keeps_borrow_limit(guide_runner)
 
     guide_runner.follow("manage-licenses.md", after_command)
-    # The guide rereads the license three times.
-    assert totals == [{"SKETCH": 7, "RENDER": 1}] * 3
-    # It also issues a trial extension and a regular node-locked license.
+    assert_every_reread_serves_purchased_seats(totals_after_rereads)
+    assert_only_trial_extension_is_trial(guide_runner)
+    assert_ini_file_is_found_in_app_config_dir(guide_runner)
+
+
+def assert_shop_shows_sold_key(guide_runner):
+    """Assert that the shop's record of the sale contains the license key that was sold."""
+    assert guide_runner.output_of("shop.py sell") in guide_runner.output_of("shop.py show")
+
+
+def read_seat_totals(guide_runner):
+    """Return the number of seats that the guide's server has of each feature."""
+    pools = ProtocolClient(guide_runner.port).request("GET", "/v1/usage").body["features"]
+    return {pool["feature"]: pool["total"] for pool in pools}
+
+
+def assert_version_upgrade_keeps_borrow_limit(guide_runner):
+    """Assert that a seat of version 2 can be borrowed for the 168 hours that the guide sells."""
+    assert guide_runner.run(f"python -c '{PRINT_BORROW_LIMIT}'") == f"{168 * 3600}\n"
+
+
+def assert_every_reread_serves_purchased_seats(totals_after_rereads):
+    """Assert that the server has the customer's seats after each of the guide's three rereads.
+
+    The first loads orders for seven seats of SKETCH and one of RENDER. The version upgrade and the
+    new signing key that follow must not change these totals.
+    """
+    assert totals_after_rereads == [{"SKETCH": 7, "RENDER": 1}] * 3
+
+
+def assert_only_trial_extension_is_trial(guide_runner):
+    """Assert that the guide's extension.lic grants a trial, and its laptop.lic a full license."""
     assert guide_runner.run(f"python -c '{PRINT_IS_TRIAL}'").split() == ["True", "False"]
 
-    # The application and the commands also find the INI file in the product's config directory.
+
+def assert_ini_file_is_found_in_app_config_dir(guide_runner):
+    """Move Sketch.ini to the product's config directory, and assert that it is still found.
+
+    Both ``palclient status`` and the application need it to reach the server.
+    """
     app_config_dir = guide_runner.directory / "home" / ".config" / "Sketch"
     app_config_dir.mkdir(parents=True)
     shutil.move(guide_runner.directory / "Sketch.ini", app_config_dir)
