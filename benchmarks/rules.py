@@ -9,7 +9,7 @@ from contextlib import redirect_stderr
 from pathlib import Path
 
 from benchmarks.pairs import ValueRow
-from tests.support.simulated.orders import MultiLicenseHarness
+from tests.support.simulated.orders import MultiLicenseDispatcherHarness
 from tests.support.simulated.server import SimulatedServer
 
 LINES = 400
@@ -64,7 +64,7 @@ def _measure_shared_seats(checkout_options, factor):
     ``factor`` scales the number of users.
     """
     holders = 5 * HOLDERS * factor
-    master = MultiLicenseHarness(
+    master = MultiLicenseDispatcherHarness(
         [
             f"FEATURE A acme 1.0 permanent {holders + CHECKOUTS} DUP_GROUP=UH",
             f"FEATURE A acme 2.0 31-dec-2030 {CHECKOUTS} DUP_GROUP=UH BORROW",

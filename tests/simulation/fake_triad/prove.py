@@ -263,7 +263,7 @@ def print_report(
     if mutation_results:
         print(f"\n{'rule switched off':<64} {'caught in':>12}   by")
         for result in mutation_results:
-            print(result.line())
+            print(result.format_row())
     if over_issued:
         comparison = ", ".join(
             f'grants="{mode}" in {len(seeds)} of {FLEXNET_HISTORIES}'
