@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from pathlib import Path
 
@@ -35,11 +35,14 @@ class UsageRecorder:
     lingering seats count until they are free. Durations are unaffected by wall clock jumps.
     """
 
-    def __init__(self, state_dir: Path, clock_monitor: ClockJumpMonitor) -> None:
+    def __init__(
+        self, state_dir: Path, clock_monitor: ClockJumpMonitor, is_store_lagging: Callable[[], bool]
+    ) -> None:
         """Set up the per-user and per-host usage counters and their databases."""
         self.user_history = HistoryDatabase(state_dir)
         self.host_history = HistoryDatabase(state_dir, HOSTS_FILE)
         self._clock_monitor = clock_monitor
+        self._is_store_lagging = is_store_lagging
         self._epoch_s = clock_monitor.local.trusted_s  # Converts monotonic time to Unix time.
         self._by_user = UsageCounter()
         # Hosts are counted even when not persisted, since a config reload may enable that.
@@ -109,11 +112,20 @@ class UsageRecorder:
                     break
                 steps = 0
                 self._write()
-                # Pause for as long as the batch took. An etcd call takes dozens of loop iterations,
-                # so with a batch in each, a large site's master could not renew its etcd lease.
-                await asyncio.sleep(min(clock.elapsed_s() - batch_started_at, MAX_BATCH_PAUSE_S))
+                await self._pause(clock.elapsed_s() - batch_started_at)
                 batch_started_at = clock.elapsed_s()
         self._write()
+
+    async def _pause(self, batch_s: float) -> None:
+        """Pause between batches, so that a large site's master can renew its etcd lease.
+
+        An etcd call takes dozens of loop iterations, and would be too slow with a batch in each.
+        """
+        await asyncio.sleep(min(batch_s, MAX_BATCH_PAUSE_S))
+        # Under a CPU quota, the process may have been suspended for that whole pause. The lag ends
+        # when the lease is renewed or expires.
+        while self._is_store_lagging():  # noqa: ASYNC110 - it depends on the time, not on an event
+            await asyncio.sleep(MAX_BATCH_PAUSE_S)
 
     def _now_s(self) -> float:
         return self._epoch_s + clock.elapsed_s()

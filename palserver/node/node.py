@@ -96,7 +96,7 @@ class LicenseServerNode:
             clock.wall_s(), clock.elapsed_s(), read_saved_clock(settings.state_dir)
         )
         self.clock_monitor.update(clock.wall_s(), clock.elapsed_s())
-        self.history = UsageRecorder(settings.state_dir, self.clock_monitor)
+        self.history = UsageRecorder(settings.state_dir, self.clock_monitor, self.is_store_lagging)
         self.events = EventLog(settings.state_dir)
         self.denial_counts: Counter[tuple[str, str]] = Counter()
         self._denial_aggregator = DenialAggregator()

@@ -28,7 +28,7 @@ def virtual_clock(monkeypatch):
 def recorder(tmp_path, virtual_clock):
     """A usage recorder that stores both per-user and per-host history."""
     monitor = ClockJumpMonitor(wall_s=1_900_000_000.0, elapsed_s=virtual_clock.now_s)
-    with closing(UsageRecorder(tmp_path, monitor)) as recorder:
+    with closing(UsageRecorder(tmp_path, monitor, is_store_lagging=lambda: False)) as recorder:
         recorder._persist_hosts = True
         yield recorder
 
@@ -87,3 +87,23 @@ def test_large_flush_pauses_after_each_batch(
     asyncio.run(recorder.flush())
 
     assert [call.args[0] for call in sleep.await_args_list] == [pause_s, pause_s]
+
+
+def test_large_flush_waits_while_store_is_lagging(recorder, virtual_clock, monkeypatch):
+    """Further batches would delay the overdue renewal of the master's etcd lease."""
+    lag_ends_at = 1.0
+    write_times = []
+
+    async def advance_clock(seconds):
+        virtual_clock.now_s += seconds
+
+    monkeypatch.setattr(asyncio, "sleep", advance_clock)
+    recorder._is_store_lagging = lambda: virtual_clock.now_s < lag_ends_at
+    recorder.user_history.on_add = lambda _day: write_times.append(virtual_clock.now_s)
+    recorder.record(changes=(), events=[CountedEvent("OUT", "F", user=None)] * 2 * STEPS_PER_BATCH)
+
+    asyncio.run(recorder.flush())
+
+    first_batch_at, second_batch_at = write_times
+    assert first_batch_at == 0
+    assert second_batch_at >= lag_ends_at
