@@ -536,7 +536,7 @@ def test_import_allowlist_has_no_unused_entries() -> None:
         f"{name}: {imported}"
         for name, allowed in ALLOWED_IMPORTS.items()
         for imported in allowed
-        if name in used and imported not in used[name]
+        if imported not in used.get(name, ())
     ]
     assert_no_violations(unused, "Remove these unused entries from ALLOWED_IMPORTS")
 

@@ -161,14 +161,16 @@ def test_pickling_lease_raises_with_advice() -> None:
 
 SILENT_IMPORT_PROGRAM = """
 import sys
-from collections.abc import Callable
-sys.stdout = sys.stderr = None  # any output fails
 import palclient
 assert not [name for name in sys.modules if name.startswith("palclient.")], sorted(sys.modules)
 """
 
 
 def test_import_prints_nothing_and_loads_no_submodules() -> None:
-    """The child program asserts both. ``test_architecture.py`` covers other side effects."""
-    result = subprocess.run([sys.executable, "-c", SILENT_IMPORT_PROGRAM], check=False, timeout=30)
-    assert result.returncode == 0, "Keep palclient/__init__.py free of output and eager imports."
+    """``test_architecture.py`` covers other side effects."""
+    result = subprocess.run(
+        [sys.executable, "-c", SILENT_IMPORT_PROGRAM], capture_output=True, check=False, timeout=30
+    )
+    advice = "Keep palclient/__init__.py free of output and eager imports."
+    assert result.stdout + result.stderr == b"", advice
+    assert result.returncode == 0, advice

@@ -68,5 +68,6 @@ def test_strict_type_checker_accepts_valid_and_rejects_invalid_usage(
     invalid_program.write_text(INVALID_PROGRAM, "utf-8")
     exit_code, output = run_checker(checker, invalid_program)
     assert exit_code == 1
-    assert output.count("error") >= 5
+    # Both checkers print "error:" for each mistake, but not in their summary.
+    assert output.count("error:") >= 5, output
     assert "FakeTirad" in output

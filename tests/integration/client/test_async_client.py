@@ -610,6 +610,8 @@ async def run_child():
         lease.ensure_held()
     except LeaseForked:
         pass
+    else:
+        raise AssertionError("ensure_held did not raise LeaseForked")
     await lease.checkin()  # no-op
     async with acheckout("X", servers=sys.argv[1]) as child_lease:
         assert child_lease.valid

@@ -33,8 +33,8 @@ class CyclicLeaseOwner:
 
 @pytest.fixture(scope="module")
 def servername():
-    """Start a fake triad with the features X and Y, and yield its SERVERNAME."""
-    features = {"X": 5000, "Y": 5}
+    """Start a fake triad with the features X, Y and Z, and yield its SERVERNAME."""
+    features = {"X": 5000, "Y": 5, "Z": 1}
     with FakeTriad(features, heartbeat_s=10.0, ttl_s=600.0) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad.servername
@@ -251,17 +251,21 @@ def test_close_during_request_submission_releases_seat(client, servername, monke
     wait_until(lambda: not (lease.valid or client.usage()[0].in_use), "the seat is free")
 
 
-def test_close_in_signal_handler_releases_seats_before_returning(client, monkeypatch):
+def test_close_in_signal_handler_releases_seats_before_returning(client, servername, monkeypatch):
     # Give the handler ample time to wait for the thread that performs its check-in.
     monkeypatch.setattr("palclient.runtime.reentry.HAND_OFF_S", WAIT_TIMEOUT_S)
-    lease = client.checkout("Y")
+    lease = client.checkout("Z")  # No other test uses this feature.
 
     def close_and_exit():
         client.close(timeout=WAIT_TIMEOUT_S)
+        assert {pool.feature: pool.in_use for pool in observer.usage()}["Z"] == 0
         # Report the lease's state as it is before the handler returns.
         sys.exit(lease.state.name)
 
-    with pytest.raises(SystemExit, match="RETURNED"):
+    with (
+        Client(servername, timeout=WAIT_TIMEOUT_S) as observer,
+        pytest.raises(SystemExit, match="RETURNED"),
+    ):
         call_with_signal(signal_at="Client.usage", handler=close_and_exit, call=client.usage)
 
 

@@ -66,6 +66,8 @@ if child == 0:
             lease.ensure_held()
         except LeaseForked as error:
             assert error.advice
+        else:
+            raise AssertionError("ensure_held did not raise LeaseForked")
         lease.checkin()
         del lease
         with client.checkout("X") as child_lease:

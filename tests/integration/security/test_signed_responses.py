@@ -262,9 +262,7 @@ def test_unsigned_renewal_neither_extends_nor_ends_lease() -> None:
         original_expiry = lease._record.valid_until
 
         master.tamper = lambda response: re.sub(rb"Palclient-Signature: \S+\r\n", b"", response)
-        requests_before = len(master.stub.request_log)
-        lease._session.leases.make_all_due(0)  # force a renewal
-        wait_until(lambda: len(master.stub.request_log) > requests_before, "a renewal is sent")
+        force_two_renewal_attempts(lease, master)
 
         assert lease._record.valid_until == original_expiry
         assert lease.valid

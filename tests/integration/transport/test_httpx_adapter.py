@@ -306,7 +306,7 @@ def test_grant_rejected_for_cluster_mismatch_is_checked_in() -> None:
 
     The client rejects its later grant, which has another ID, but must not leak that seat.
     """
-    methods = []
+    requests = []
 
     def respond_with_changing_cluster_id(request: httpx.Request) -> httpx.Response:
         """Act as server "a": first report an election, then grant under another cluster ID.
@@ -315,9 +315,9 @@ def test_grant_rejected_for_cluster_mismatch_is_checked_in() -> None:
         """
         if request.url.host != "a":
             raise httpx.ConnectError("refused")
-        methods.append(request.method)
+        requests.append((request.method, request.url.path))
         identity = {"node": "1@a", "role": "primary", "cluster": "real", "term": 1}
-        if len(methods) == 1:
+        if len(requests) == 1:
             electing = {"type": "urn:palclient:problem:electing", "cluster": "none", "term": 0}
             return httpx.Response(503, json=identity | electing)
 
@@ -332,4 +332,5 @@ def test_grant_rejected_for_cluster_mismatch_is_checked_in() -> None:
     ) as client:
         with pytest.raises(PalError):
             client.checkout("F", timeout=1)
-        wait_until(lambda: set(methods) - {"PUT"}, "a check-in follows the checkouts")
+        _, checkout_path = requests[0]
+        wait_until(lambda: ("DELETE", checkout_path) in requests, "the seat is checked in")

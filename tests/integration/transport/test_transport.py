@@ -184,30 +184,24 @@ def test_connect_times_out_at_connect_deadline(
 
 
 @pytest.mark.parametrize(
-    "behavior",
+    "behavior, expected",
     [
-        faulty_servers.sends_chunked_body,
-        faulty_servers.sends_close_delimited_body,
-        faulty_servers.sends_connection_close,
-        faulty_servers.sends_html_page,
-        faulty_servers.sends_redirect,
+        (faulty_servers.sends_chunked_body, (200, "", b'{"a":1}')),
+        (faulty_servers.sends_close_delimited_body, (200, "", b'{"old":true}')),
+        (faulty_servers.sends_connection_close, (200, "application/json", b'{"good":true}')),
+        (faulty_servers.sends_html_page, (200, "text/html; charset=utf-8", b"<html>Hello!</html>")),
+        (faulty_servers.sends_redirect, (302, "", b"")),
     ],
 )
 @on_each_runner
 def test_any_complete_http_response_is_returned_unchanged(
-    transport: DefaultTransport, behavior: faulty_servers.Behavior
+    transport: DefaultTransport, behavior: faulty_servers.Behavior, expected: tuple[int, str, bytes]
 ) -> None:
     """The transport neither validates the body nor follows redirects."""
     with faulty_servers.StubServer(behavior) as server:
         response = expect_response(transport, make_request(server.port))
         assert len(server.requests) == 1
-    assert (response.status, response.content_type, response.body) in {
-        (200, "", b'{"a":1}'),
-        (200, "", b'{"old":true}'),
-        (200, "application/json", b'{"good":true}'),
-        (200, "text/html; charset=utf-8", b"<html>Hello!</html>"),
-        (302, "", b""),
-    }
+    assert (response.status, response.content_type, response.body) == expected
 
 
 # --- connection pooling ---------------------------------------------------------------------------

@@ -61,15 +61,18 @@ def test_publisher_guides_produce_documented_licenses(guide_runner):
     assert_shop_shows_sold_key(guide_runner)
 
     totals_after_rereads = []
+    borrow_limits_s = []
 
     def after_command(command):
         """Inspect the server between commands, because later ones replace its license."""
         if "reread" in command:
             totals_after_rereads.append(read_seat_totals(guide_runner))
         elif command == "python sketch2.py":  # the first checkout of version 2
-            assert_version_upgrade_keeps_borrow_limit(guide_runner)
+            borrow_limits_s.append(read_borrow_limit_s(guide_runner))
 
     guide_runner.follow("manage-licenses.md", after_command)
+    # The upgrade to version 2 keeps the 168 hours that the guide sells.
+    assert borrow_limits_s == [168 * 3600]
     assert_every_reread_serves_purchased_seats(totals_after_rereads)
     assert_only_trial_extension_is_trial(guide_runner)
     assert_ini_file_is_found_in_app_config_dir(guide_runner)
@@ -86,9 +89,9 @@ def read_seat_totals(guide_runner):
     return {pool["feature"]: pool["total"] for pool in pools}
 
 
-def assert_version_upgrade_keeps_borrow_limit(guide_runner):
-    """Assert that a seat of version 2 can be borrowed for the 168 hours that the guide sells."""
-    assert guide_runner.run(f"python -c '{PRINT_BORROW_LIMIT}'") == f"{168 * 3600}\n"
+def read_borrow_limit_s(guide_runner):
+    """Return how long a seat of version 2 can be borrowed."""
+    return int(guide_runner.run(f"python -c '{PRINT_BORROW_LIMIT}'"))
 
 
 def assert_every_reread_serves_purchased_seats(totals_after_rereads):

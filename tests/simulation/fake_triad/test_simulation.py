@@ -20,7 +20,7 @@ from tests.simulation.engine.checks import CHECKERS
 from tests.simulation.engine.cli import EXIT_NOT_CAUGHT, EXIT_VIOLATED
 from tests.simulation.engine.history import HistoryOutcome
 from tests.simulation.engine.shortcuts import unfrozen_dataclasses
-from tests.simulation.engine.shrink import shrink_history
+from tests.simulation.engine.shrink import describe_failure, shrink_history
 from tests.simulation.fake_triad.history import run_history
 from tests.simulation.fake_triad.mutations import (
     MUTATIONS,
@@ -29,7 +29,7 @@ from tests.simulation.fake_triad.mutations import (
     run_mutation,
 )
 from tests.simulation.fake_triad.profiles import FLEXNET, PROFILES
-from tests.simulation.fake_triad.prove import RunSummary, main, summarize_result
+from tests.simulation.fake_triad.prove import RunSummary, main, print_report, summarize_result
 from tests.simulation.fake_triad.scenarios import SCENARIOS, run_scenario
 
 # One worker runs this file, which takes longest: with this timeout it is the first to start.
@@ -263,20 +263,29 @@ def test_product_exception_is_reported_as_violation() -> None:
     assert "VIOLATION" in trace[-1]
 
 
+def _count_faults_before_violation(outcome: HistoryOutcome) -> int:
+    """Count the faults that precede the last violation, which is where a shrunk trace ends."""
+    trace = describe_failure(outcome, checkers=())
+    # Each injected fault is traced as "FAULT <number> <kind> for <duration>".
+    return sum(" for " in line for line in trace if "FAULT" in line)
+
+
 @pytest.mark.long
 def test_shrunk_trace_shows_violation_and_no_extra_faults() -> None:
     """Plant a bug in the master, find a random history that exposes it, and minimize it."""
     with MUTATIONS["E5 a master serves no longer than its lease"].apply():
-        seed = next(seed for seed in range(50) if run_history(seed, PROFILES["mixed"]).violations)
-        outcome = shrink_history(seed, PROFILES["mixed"], run_history)
+        histories = (run_history(seed, PROFILES["mixed"], keep_trace=True) for seed in range(50))
+        # One fault can expose this bug, so a history with more has some to remove.
+        original = next(
+            history
+            for history in histories
+            if history.violations and _count_faults_before_violation(history) > 2
+        )
+        outcome = shrink_history(original.seed, PROFILES["mixed"], run_history)
 
     text = "\n".join(outcome.trace)
     assert "VIOLATION" in text
-    # Each injected fault is traced as "FAULT <number> <kind> for <duration>".
-    assert (
-        sum(" for " in line for line in outcome.trace if "FAULT" in line)
-        <= PROFILES["mixed"].faults
-    )
+    assert _count_faults_before_violation(outcome) < _count_faults_before_violation(original)
     assert {violation.checker for violation in outcome.violations} <= set(CHECKERS)
 
 
@@ -316,6 +325,18 @@ def test_exit_status_distinguishes_violation_from_missed_mutation(
         summarize_result(RunSummary(failed=failed_histories), mutation_results, over_issued)[0]
         == status
     )
+
+
+def test_prove_prints_row_for_each_mutation(capsys: pytest.CaptureFixture[str]) -> None:
+    caught = replace(_mutation_result(3), checkers=("over-issue",))
+    results = [caught, _mutation_result(0), _mutation_result(0, "held by another")]
+    print_report(RunSummary(), results, over_issued={}, elapsed_s=1.0)
+    rows = [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
+    assert rows[-3:] == [
+        "a rule 3 of 600 over-issue",
+        "a rule 0 of 600 NOT CAUGHT",
+        "a rule 0 of 600 not caught: held by another",
+    ]
 
 
 def test_prove_prints_rerun_command_first_and_last(capsys: pytest.CaptureFixture[str]) -> None:

@@ -126,7 +126,14 @@ def test_pooled_connection_prevents_neither_handover_nor_failback(triad):
     """
     with connect(triad.primary, AUTHORIZATION) as proxy:
         checkout = partial(proxy.put, f"/v1/checkouts/{new_checkout_id()}", json=CHECKOUT)
-        first_term = checkout().json()["term"]
-        strand_checkout(triad, wait_s=30, send_traffic=checkout)
+        responses = [checkout()]
+        first_term = responses[0].json()["term"]
+
+        def send_traffic():
+            # A new connection could bring the primary back before the secondary has taken over.
+            if responses[-1].headers.get("Connection") != "close":
+                responses.append(checkout())
+
+        assert strand_checkout(triad, wait_s=30, send_traffic=send_traffic) == 201
         wait_until(lambda: checkout().is_success, "the primary serves again", TRIAD_TIMEOUT_S)
         assert checkout().json()["term"] > first_term

@@ -52,9 +52,10 @@ def test_lease_survives_failover_through_proxy(triad):
             # Kill the master. The next checkout waits for the failover.
             triad.wait_until_serving(WAIT_TIMEOUT_S).kill()
             client.checkout("X", timeout=WAIT_TIMEOUT_S).checkin()
+            renewals = client.counters.renewals
             # Force an immediate renewal.
             lease._session.leases.make_all_due(0)
-            wait_until(lambda: client.counters.renewals, "the lease is renewed")
+            wait_until(lambda: client.counters.renewals > renewals, "the lease is renewed")
             lease.ensure_held()
         assert count_proxied_requests(log) >= 2
         wait_until(lambda: client.usage()[0].in_use == 0, "the seats are back")

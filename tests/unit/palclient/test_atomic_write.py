@@ -79,12 +79,12 @@ def test_content_is_fsynced_before_rename(tmp_path: Path, monkeypatch: pytest.Mo
     assert calls == ["flush", "swap"]
 
 
+@needs_posix("replacing an open file")
 def test_open_reader_still_sees_old_content(tmp_path: Path) -> None:
     """The file is replaced by a rename, not overwritten in place."""
     path = write_old_file(tmp_path)
     with path.open("rb") as reader:
-        if os.name == "posix":
-            replace_file(str(path), b"new and longer")
+        replace_file(str(path), b"new and longer")
         assert reader.read() == b"old"
 
 

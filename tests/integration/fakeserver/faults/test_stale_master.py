@@ -27,6 +27,7 @@ def test_stale_master_serves_in_old_term_without_storing_grants(triad: FakeTriad
     assert status == 201
     assert grant["id"] == checkout_id
     assert grant["term"] == node_status["term"]
+    assert count_seats_in_use(triad) == 0
 
     _, renewal = request_node(triad.secondary, "POST", "/v1/renewals", {"ids": [checkout_id]})
     assert renewal["results"][checkout_id]["ttl_s"] > 0

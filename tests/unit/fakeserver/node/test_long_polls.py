@@ -208,7 +208,10 @@ def test_long_poll_is_redirected_when_previous_master_reappears() -> None:
     call = ClientCall(token=1, request=CHECKOUT, park_s=5)
     rejection = long_polls.enqueue_or_reject(call, NO_MASTER, now=1.0)
     assert rejection is None
-    assert [token for token, _ in long_polls.pop_finished(known_master, now=2.0)] == [1]
+    [(token, response)] = long_polls.pop_finished(known_master, now=2.0)
+    assert token == 1
+    assert response.status == 421
+    assert response.body["master"] == "secondary"
 
 
 def test_long_poll_count_and_duration_are_limited() -> None:

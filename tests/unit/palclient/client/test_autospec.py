@@ -97,7 +97,7 @@ def test_lazily_imported_checkout_can_be_patched_and_restored() -> None:
             assert entered_lease.state.value == "held"
         with pytest.raises(TypeError):
             palclient.checkout()  # type: ignore[call-arg]
-    assert not isinstance(palclient.checkout, mock.NonCallableMock)
+    assert palclient.checkout is not checkout
 
 
 def test_real_lease_attributes_are_read_only() -> None:

@@ -221,9 +221,9 @@ def test_earlier_of_two_ipv6_addresses_of_same_server_is_kept():
     search = start_search(cached_addresses=(IPV4[0], *IPV6[:2]))
     search.advance_to(0.2)
     # Nodes 1 and 2 are the IPv6 addresses. Both report the same role, node 2 first.
-    for node in (2, 1, 1):
+    for node in (2, 1, 1, 2):
         search.respond(node, ELECTING, role="secondary")
-    assert search.discarded_connections == []
+    assert search.discarded_connections == [2]
 
 
 @pytest.mark.parametrize(

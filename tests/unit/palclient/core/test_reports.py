@@ -11,7 +11,7 @@ from palclient.errors import (
     NoServerReachable,
     ProtocolError,
 )
-from palclient.models import NodeStatus, Role, TriadStatus
+from palclient.models import Role, TriadStatus
 from tests.support.simulated.runner import NO_RESPONSE, ScriptedResponse
 from tests.support.simulated.scripted_triad import (
     NodeBehavior,
@@ -86,9 +86,8 @@ def test_status_reports_unresponsive_nodes_as_unreachable() -> None:
 def test_status_prefers_master_with_higher_term() -> None:
     old_master = node_in_state("master", term=7)
     new_master = node_in_state("master", term=8)
-    _, status_with_both = query_status(old_master, new_master, down())
-    _, status_with_new_only = query_status(down(), new_master, down())
-    assert status_with_both.master == status_with_new_only.master
+    _, status = query_status(old_master, new_master, down())
+    assert status.master == status.nodes[1]
 
 
 def test_status_has_no_master_if_two_claim_same_term() -> None:
@@ -112,7 +111,6 @@ def test_status_reports_invalid_responses_as_unreachable() -> None:
     )
     assert [node.state for node in status.nodes] == ["unreachable"] * 3
     assert "must be JSON" in status.nodes[0].detail
-    assert isinstance(status.nodes[1], NodeStatus)
 
 
 def test_status_request_updates_known_master() -> None:

@@ -93,7 +93,6 @@ def test_checkout_sends_single_request_to_known_master() -> None:
     assert triad.request_log == [(0.0, "secondary")]
     # The request is not a long poll.
     assert get_header(triad.requests_to("secondary")[0], "Prefer") is None
-    assert not triad.progress.may_hold_seats or triad.elapsed_s == 0.001
 
 
 def test_new_client_tries_first_listed_server() -> None:

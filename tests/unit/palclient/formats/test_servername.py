@@ -324,7 +324,9 @@ def test_result_records_its_source() -> None:
 
 def test_error_survives_pickling() -> None:
     error = parse_error("27000@a;27000@b;27000@c")
-    assert isinstance(error, (ValueError, PalError, ConfigError))
+    assert isinstance(error, ValueError)
+    assert isinstance(error, PalError)
+    assert isinstance(error, ConfigError)
 
     copy = pickle.loads(pickle.dumps(error))  # noqa: S301 - our own bytes
     assert str(copy) == str(error)
