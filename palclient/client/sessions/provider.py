@@ -100,16 +100,13 @@ class SessionProvider:
         ):
             return OpenedSession(session, loader, timeout_s)
         pool = self._get_pool()
-        if self._needs_config_load:
-            load_flow = self.config_loader.load(timeout_s, block_s, lambda: self.pool_ref.is_closed)
+        loader = self.config_loader  # `_get_pool` replaces it on first use, and after a fork.
+        if loader.active_route is None or loader.is_default:
+            load_flow = loader.load(timeout_s, block_s, lambda: self.pool_ref.is_closed)
             if load_flow is not None:  # The load has not finished yet.
                 open_flow = self._open_after_load(load_flow, needs_servers=needs_servers)
                 return PendingSession(open_flow, pool.routes.unset_route)
         return self._open_session(timeout_s, needs_servers=needs_servers)
-
-    @property
-    def _needs_config_load(self) -> bool:
-        return self.config_loader.is_default or self.config_loader.active_route is None
 
     def _get_pool(self) -> SessionPool:
         """Return the pool, creating it on first use or after a fork. Raises ClientClosed."""
@@ -138,8 +135,8 @@ class SessionProvider:
         """Apply the loaded configuration, and open the session for the servers that it lists."""
         pool = self._get_pool()
         loader = self.config_loader
-        route = loader.active_route
-        if self._needs_config_load:
+        route = loader.active_route  # Read only once, because another thread may be setting it.
+        if route is None or loader.is_default:
             if replacement := loader.copy_if_emptied():
                 loader = replacement
                 self.config_loader = replacement
