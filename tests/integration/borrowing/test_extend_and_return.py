@@ -101,9 +101,9 @@ def get_server(tmp_path_factory):
 
 @pytest.fixture
 def make_pool(get_server):
-    """A factory for a `IsolatedSeatPool` with the given license terms and server release."""
+    """A factory for a `PerTestSeatPool` with the given license terms and server release."""
     with ExitStack() as stack:
-        yield lambda kind="ONE_SEAT", version=CURRENT_RELEASE: IsolatedSeatPool(
+        yield lambda kind="ONE_SEAT", version=CURRENT_RELEASE: PerTestSeatPool(
             get_server(version), kind, stack
         )
 
@@ -115,7 +115,7 @@ class SeatUsage(NamedTuple):
     borrowed: int
 
 
-class IsolatedSeatPool:
+class PerTestSeatPool:
     """The seats of a feature that no other test uses, and the clients that request them."""
 
     def __init__(self, server, kind, stack):

@@ -20,7 +20,7 @@ from tests.support.processes.servers import new_checkout_id
 pytestmark = pytest.mark.usefixtures("dialog_environ")
 
 
-class StubView:
+class StubDialogView:
     """A dialog view without a GUI toolkit.
 
     ``on_load`` replaces loading the toolkit. ``on_page`` may return a button to press.
@@ -97,7 +97,7 @@ def acquire_expiring_trial(local_license):
 
 def test_dialog_takes_over_slow_checkout_without_repeating_it(server, slow_checkout):
     # The pool has one seat, so a second checkout would queue.
-    view = StubView(on_page=lambda _: slow_checkout.may_return.set())
+    view = StubDialogView(on_page=lambda _: slow_checkout.may_return.set())
     with acquire(view, servers=server.start().servername) as lease:
         assert [lease] == slow_checkout.leases
         assert lease.valid
@@ -116,7 +116,7 @@ def test_acquire_queues_when_initial_checkout_finds_pool_full(server):
         if "number 1 of 1" in str(page):
             server.checkin(other_checkout_id)
 
-    with acquire(StubView(on_page=release_seat), servers=server.servername) as lease:
+    with acquire(StubDialogView(on_page=release_seat), servers=server.servername) as lease:
         assert lease.valid
 
 
@@ -124,7 +124,7 @@ def test_acquire_queues_when_initial_checkout_finds_pool_full(server):
 def test_seat_granted_after_parent_window_closes_is_released(
     server, slow_checkout, monkeypatch, has_dialog
 ):
-    view = StubView()
+    view = StubDialogView()
     # QUIET_S is the delay before the dialog opens.
     monkeypatch.setattr(startup, "QUIET_S", 0.0 if has_dialog else WAIT_TIMEOUT_S)
     run_events = view.run_events
@@ -137,7 +137,9 @@ def test_seat_granted_after_parent_window_closes_is_released(
 
 
 def test_slow_checkout_succeeds_if_dialog_cannot_be_loaded(server, slow_checkout, caplog):
-    view = StubView(on_load=lambda: slow_checkout.may_return.set() or raise_network_share_error())
+    view = StubDialogView(
+        on_load=lambda: slow_checkout.may_return.set() or raise_network_share_error()
+    )
     with acquire(view, servers=server.start().servername) as lease:
         assert lease.valid
     assert "cannot load the license dialog: The network path" in caplog.text
@@ -149,7 +151,7 @@ def test_denial_raises_import_error_if_dialog_cannot_be_loaded(server, monkeypat
     # None in sys.modules makes the import fail.
     monkeypatch.setitem(sys.modules, "palclient.dialog.controller.dialog_controller", None)
     with pytest.raises(ImportError):
-        acquire(StubView(), servers=server.servername)
+        acquire(StubDialogView(), servers=server.servername)
     assert server.pool()["queued"] == 0
 
 
@@ -159,7 +161,9 @@ def test_expiry_reminder_is_shown_on_first_start_but_not_second(
     # Delay the progress window, so that only a reminder can open the dialog.
     monkeypatch.setattr(startup, "QUIET_S", WAIT_TIMEOUT_S)
     for is_due in (True, False):
-        view = StubView(on_page=lambda page: page.state is PageKind.LEASE and ButtonAction.CONTINUE)
+        view = StubDialogView(
+            on_page=lambda page: page.state is PageKind.LEASE and ButtonAction.CONTINUE
+        )
         with acquire_expiring_trial(view) as lease:
             assert lease.valid
         assert any("Trial of Sketch" in str(page) for page in view.pages) == is_due
@@ -173,12 +177,12 @@ def test_lease_stays_valid_if_reminder_cannot_be_imported(
     monkeypatch.setattr(startup, "QUIET_S", WAIT_TIMEOUT_S)
     # None in sys.modules makes the import fail.
     monkeypatch.setitem(sys.modules, f"palclient.dialog.{module}", None)
-    with acquire_expiring_trial(StubView()) as lease:
+    with acquire_expiring_trial(StubDialogView()) as lease:
         assert lease.valid
 
 
 def test_lease_stays_valid_if_drawing_reminder_raises_os_error(acquire_expiring_trial):
-    view = StubView(
+    view = StubDialogView(
         on_page=lambda page: page.state is PageKind.LEASE and raise_network_share_error()
     )
     with acquire_expiring_trial(view) as lease:
@@ -212,7 +216,7 @@ def test_missing_cryptography_package_is_reported_once_on_stderr(
 
     with monkeypatch.context() as patch:
         patch.setattr("logging.root.handlers", [])  # The application has not configured logging.
-        assert acquire(StubView(on_page=cancel_on_error), **arguments) is None
+        assert acquire(StubDialogView(on_page=cancel_on_error), **arguments) is None
 
     stderr = capsys.readouterr().err
     assert "cryptography package, which is not installed" in stderr
@@ -222,8 +226,10 @@ def test_missing_cryptography_package_is_reported_once_on_stderr(
 def test_signing_extra_is_not_mentioned_if_installed_or_unneeded(monkeypatch, caplog):
     """The advice to install the "signing" extra applies only if publisher keys need it."""
     # The keys need cryptography, which is installed.
-    acquire(StubView(on_page=cancel_on_error), publisher_keys=[PublisherKey.generate().public])
+    acquire(
+        StubDialogView(on_page=cancel_on_error), publisher_keys=[PublisherKey.generate().public]
+    )
     # Now cryptography cannot be imported, but there are no keys.
     monkeypatch.setitem(sys.modules, ED25519_MODULE, None)
-    acquire(StubView(on_page=cancel_on_error))
+    acquire(StubDialogView(on_page=cancel_on_error))
     assert "signing" not in caplog.text

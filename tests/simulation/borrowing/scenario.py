@@ -24,7 +24,7 @@ IDLE_TIMEOUT_S = 100
 MAX_PROCESSES = 5
 
 
-class BorrowingScenario:
+class RandomBorrowingSimulation:
     """Runs random steps on three computers, and checks the invariants after each request.
 
     Each key of the step weights is the name of a method.

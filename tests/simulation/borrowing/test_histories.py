@@ -17,7 +17,7 @@ from tests.simulation.borrowing.scenario import (
     BORROW_HOURS,
     IDLE_TIMEOUT_S,
     SEATS,
-    BorrowingScenario,
+    RandomBorrowingSimulation,
 )
 from tests.support.simulated.clients import (
     TTL_S,
@@ -56,7 +56,7 @@ MIGRATION_STEP_WEIGHTS.update(
 """The steps for a site that replaces, renames and secures its server while users work."""
 
 
-class MigrationScenario(BorrowingScenario):
+class ServerMigrationSimulation(RandomBorrowingSimulation):
     """Server migrations without network faults, and with enough seats for everyone."""
 
     def __init__(self, simulation, rng, directory):
@@ -131,10 +131,10 @@ class MigrationScenario(BorrowingScenario):
 
 @contextmanager
 def open_scenario(seed, directory, patch, dup_group):
-    """Yield a running `BorrowingScenario`, and add its last steps to any assertion error."""
+    """Yield a running simulation, and add its last steps to any assertion error."""
     license_terms = {"seats": SEATS, "borrow_hours": BORROW_HOURS, "dup_group": dup_group or None}
     simulation = ClientSimulation(directory, patch, Random(seed), license_terms)
-    scenario = BorrowingScenario(simulation, Random(seed), directory, dup_group)
+    scenario = RandomBorrowingSimulation(simulation, Random(seed), directory, dup_group)
     with simulation:
         try:
             yield scenario
@@ -197,7 +197,7 @@ def test_random_borrowing_never_duplicates_shared_seat(seed, tmp_path, monkeypat
 def test_random_migrations_never_duplicate_seats_or_interrupt_leases(seed, tmp_path, monkeypatch):
     """Each step checks the invariants. Finally, all leases must be on the current server."""
     with ClientSimulation(tmp_path, monkeypatch.setattr, Random(seed), LARGE_POOL) as simulation:
-        scenario = MigrationScenario(simulation, Random(seed), tmp_path)
+        scenario = ServerMigrationSimulation(simulation, Random(seed), tmp_path)
         try:
             for _ in range(50):
                 scenario.run_random_step(MIGRATION_STEP_WEIGHTS)

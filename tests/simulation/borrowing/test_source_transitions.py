@@ -9,7 +9,7 @@ import pytest
 from palclient import PalError, SeatsTaken
 from palclient.client.sources.borrowed.files import iter_stored_seats
 from palclient.core.lease_table import TRIAL_CLAIM_INTERVAL_S
-from tests.simulation.borrowing.scenario import IDLE_TIMEOUT_S, SEATS, BorrowingScenario
+from tests.simulation.borrowing.scenario import IDLE_TIMEOUT_S, SEATS, RandomBorrowingSimulation
 from tests.support.simulated.clients import TTL_S, ClientSimulation, SimulatedProcess
 
 
@@ -17,7 +17,7 @@ from tests.support.simulated.clients import TTL_S, ClientSimulation, SimulatedPr
 def scenario(tmp_path, monkeypatch):
     """A running scenario for scripted tests, with one process whose client has a trial."""
     simulation = ClientSimulation(tmp_path, monkeypatch.setattr, Random(0), {"seats": SEATS})
-    scenario = BorrowingScenario(simulation, Random(0), tmp_path)
+    scenario = RandomBorrowingSimulation(simulation, Random(0), tmp_path)
     with simulation:
         simulation.current_process = scenario.new_process(scenario.computers[0])
         yield scenario
@@ -51,7 +51,7 @@ def share_borrowed_seat(tmp_path, monkeypatch):
         simulation = stack.enter_context(
             ClientSimulation(tmp_path, monkeypatch.setattr, Random(0), license_terms)
         )
-        scenario = BorrowingScenario(simulation, Random(0), tmp_path, "UH")
+        scenario = RandomBorrowingSimulation(simulation, Random(0), tmp_path, "UH")
         for _ in range(process_count):
             simulation.current_process = SimulatedProcess(scenario.computers[0])
             process = scenario.new_process(scenario.computers[0])
@@ -150,7 +150,7 @@ def test_refresh_waits_for_unconfirmed_borrow_instead_of_using_trial(tmp_path, m
     simulation = ClientSimulation(
         tmp_path, monkeypatch.setattr, Random(0), {"seats": 1, "borrow_hours": 1}
     )
-    scenario = BorrowingScenario(simulation, Random(0), tmp_path)
+    scenario = RandomBorrowingSimulation(simulation, Random(0), tmp_path)
     with simulation:
         process = scenario.new_process(scenario.computers[0])
         simulation.current_process = process
@@ -179,7 +179,7 @@ def test_borrowing_does_not_let_two_displays_share_one_seat(tmp_path, monkeypatc
     """
     license_terms = {"seats": 1, "borrow_hours": 1, "dup_group": "UHD"}
     with ClientSimulation(tmp_path, monkeypatch.setattr, Random(0), license_terms) as simulation:
-        scenario = BorrowingScenario(simulation, Random(0), tmp_path, "UHD")
+        scenario = RandomBorrowingSimulation(simulation, Random(0), tmp_path, "UHD")
 
         def start_process(display):
             simulation.current_process = SimulatedProcess(scenario.computers[0])

@@ -22,7 +22,7 @@ from tests.simulation.engine.history import (
 from tests.simulation.etcd_triad.checks import EtcdInvariantChecker
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS, FakeEtcdCluster
 from tests.simulation.etcd_triad.faults import FAULTS
-from tests.simulation.etcd_triad.servers import HOST, PORTS, SimulatedPalserver
+from tests.simulation.etcd_triad.servers import HOST, PORTS, SimulatedTriadServer
 from tests.simulation.etcd_triad.shortcuts import apply_shortcuts
 
 FAULT_PHASE_S = 18.0
@@ -118,7 +118,7 @@ class EtcdTriadSimulation(BaseTriadSimulation):
         self.etcd = FakeEtcdCluster(world)
         self.snapshots = []
         self.nodes = tuple(
-            SimulatedPalserver(
+            SimulatedTriadServer(
                 name,
                 directory,
                 self.etcd,

@@ -14,7 +14,7 @@ from palserver.triad.replication import replica
 from palserver.triad.replication.lineage import LAST_WRITE_KEY
 from tests.simulation.etcd_triad.history import run_history
 from tests.simulation.etcd_triad.profiles import PROFILES
-from tests.simulation.etcd_triad.servers import SimulatedPalserver
+from tests.simulation.etcd_triad.servers import SimulatedTriadServer
 
 MAX_HISTORIES = 500
 
@@ -85,7 +85,7 @@ MUTATIONS = {
         _patch_attribute(MasterElector, "is_master", property(lambda self: self.fence is not None)),
     ),
     "a clock that counts sleep": SafeguardMutation(
-        "pauses", _patch_attribute(SimulatedPalserver, "elapsed_s", _elapsed_excluding_sleep)
+        "pauses", _patch_attribute(SimulatedTriadServer, "elapsed_s", _elapsed_excluding_sleep)
     ),
     "the wait after a master key went early": SafeguardMutation(
         "pauses",

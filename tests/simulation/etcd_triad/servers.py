@@ -38,7 +38,7 @@ class OpenRequest:
     future: asyncio.Future | None = None
 
 
-class SimulatedPalserver:
+class SimulatedTriadServer:
     """A palserver machine that implements `SimulatedNode`.
 
     Attributes:

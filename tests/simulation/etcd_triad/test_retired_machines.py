@@ -11,7 +11,7 @@ from palserver.config.split_brain import status_probe
 from palserver.config.split_brain.startup_gate import RESTART_GRACE_S
 from palserver.model.requests import Checkout, ClientCall
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS
-from tests.simulation.etcd_triad.servers import HOST, PORTS, SimulatedPalserver
+from tests.simulation.etcd_triad.servers import HOST, PORTS, SimulatedTriadServer
 from tests.simulation.etcd_triad.triad_control import (
     advance,
     get_status,
@@ -30,7 +30,7 @@ class MachineReplacementScenario(dict):
     def __init__(self, history, directory):
         self.history = history
         self._ids = count()
-        spare = SimulatedPalserver(
+        spare = SimulatedTriadServer(
             "tertiary",
             directory,
             history.etcd,

@@ -13,7 +13,7 @@ from palserver.process import load_server_files
 from tests.simulation.engine.history import FEATURE
 from tests.simulation.etcd_triad.history import create_history
 from tests.simulation.etcd_triad.profiles import PROFILES
-from tests.simulation.etcd_triad.servers import SimulatedPalserver
+from tests.simulation.etcd_triad.servers import SimulatedTriadServer
 from tests.simulation.etcd_triad.triad_control import (
     advance,
     get_status,
@@ -147,13 +147,13 @@ def test_master_regaining_quorum_probes_for_standalone_member_first(monkeypatch)
 
     It still holds the master key, but must wait for its probe of that member, which takes 2 s here.
     """
-    probe_peer = SimulatedPalserver._probe_peer
+    probe_peer = SimulatedTriadServer._probe_peer
 
     async def probe_slowly(*arguments):
         await asyncio.sleep(2)
         return await probe_peer(*arguments)
 
-    monkeypatch.setattr(SimulatedPalserver, "_probe_peer", probe_slowly)
+    monkeypatch.setattr(SimulatedTriadServer, "_probe_peer", probe_slowly)
     with running_triad() as history:
         master, standalone, tertiary = history.nodes
         # Stop both peers, so that the master loses its quorum.

@@ -105,7 +105,7 @@ def count_unseated(lines, required_seats):
     return min_unseated(0, tuple(line.seats for line in lines), largest_order)
 
 
-class PoolSimulation:
+class SharedSeatPoolSimulation:
     """Runs random operations on one pool, and collects wrong decisions in ``violations``.
 
     If the lines differ in DUP_GROUP, the search lets each user share on any line. That still finds
@@ -269,7 +269,7 @@ def find_violations(scenario, seeds):
     """Run one simulation per seed, and return the logs of wrong decisions by kind and seed."""
     violations = {"beyond the lines": {}, "needless denial": {}}
     for seed in seeds:
-        for violation, log in PoolSimulation(
+        for violation, log in SharedSeatPoolSimulation(
             seed, DUP_GROUPS_BY_SCENARIO[scenario]
         ).violations.items():
             violations[violation][seed] = log

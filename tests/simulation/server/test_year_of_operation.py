@@ -246,7 +246,7 @@ class ServerSimulation:
         self.assert_matches_model()
 
 
-class OverlappingOrdersSimulation(ServerSimulation):
+class MultiLicenseServerSimulation(ServerSimulation):
     """Uses a license directory with an add-on, two overlapping orders, and expired orders."""
 
     def __init__(self, server, rng):
@@ -278,7 +278,7 @@ class OverlappingOrdersSimulation(ServerSimulation):
         return add_on + min(sum(overlapping), max(seats for _, seats in self.order.seats[1:]))
 
 
-class UpgradeSimulation(OverlappingOrdersSimulation):
+class VersionUpgradeSimulation(MultiLicenseServerSimulation):
     """Permanent seats of version 1, and an upgrade for some months in a second file."""
 
     def write_order(self, order):
@@ -327,7 +327,7 @@ class UpgradeSimulation(OverlappingOrdersSimulation):
     "simulation_class, seed",
     [
         *product([ServerSimulation], range(4)),
-        *product([OverlappingOrdersSimulation, UpgradeSimulation], range(2)),
+        *product([MultiLicenseServerSimulation, VersionUpgradeSimulation], range(2)),
     ],
 )
 def test_server_matches_model_over_year_of_random_actions(tmp_path, simulation_class, seed):

@@ -1,6 +1,6 @@
 """A search for the master in which the test completes each request and advances the clock.
 
-search = ManualSearch()
+search = SteppedMasterSearch()
 search.fail(PRIMARY)
 search.respond(SECONDARY, GRANT)
 assert search.result.node == SECONDARY
@@ -48,7 +48,7 @@ def make_tracker(servers=TRIAD_SERVERNAME, *, master=None, **topology_fields):
     return TopologyTracker(topology, nullcontext())
 
 
-class ManualSearch:
+class SteppedMasterSearch:
     """Runs a search for the master step by step. Requests stay pending until the test ends them.
 
     Attributes:

@@ -143,7 +143,7 @@ class RequestLogHandler(logging.Handler):
 
 
 @dataclass(slots=True)
-class PauseGate:
+class CheckoutLoopPauser:
     """Pauses and resumes the checkout loops, and counts how many are idle."""
 
     loop_count: int
@@ -172,7 +172,7 @@ class PauseGate:
 
 
 def handle_commands(
-    gate: PauseGate, recorder: HistoryRecorder, run_child: Callable[[], None]
+    gate: CheckoutLoopPauser, recorder: HistoryRecorder, run_child: Callable[[], None]
 ) -> None:
     """Execute the controller's commands from stdin until ``exit`` or EOF.
 
@@ -206,7 +206,7 @@ def assign_profiles(clients: Sequence[C]) -> list[tuple[C, LoadProfile]]:
     ]
 
 
-def report_idle(gate: PauseGate) -> None:
+def report_idle(gate: CheckoutLoopPauser) -> None:
     """Wait until all checkout loops are idle, then notify the controller on stdout."""
     gate.wait_until_all_idle()
     sys.stdout.write("resting\n")
@@ -258,7 +258,7 @@ class ForkSafetyChecker:
 def run_checkout_loop(
     client: Client,
     profile: LoadProfile,
-    gate: PauseGate,
+    gate: CheckoutLoopPauser,
     recorder: HistoryRecorder,
     rng: random.Random,
 ) -> None:
@@ -271,7 +271,11 @@ def run_checkout_loop(
 
 
 def run_checkout(
-    client: Client, profile: LoadProfile, gate: PauseGate, recorder: HistoryRecorder, hold_s: float
+    client: Client,
+    profile: LoadProfile,
+    gate: CheckoutLoopPauser,
+    recorder: HistoryRecorder,
+    hold_s: float,
 ) -> None:
     """Check out a seat, hold it for up to ``hold_s``, and check it in, recording each step."""
     op_id = recorder.record_checkout_start(profile)
@@ -292,7 +296,7 @@ def run_checkout(
 def run_threads(
     servername: str,
     client_count: int,
-    gate: PauseGate,
+    gate: CheckoutLoopPauser,
     recorder: HistoryRecorder,
     rng: random.Random,
 ) -> None:
@@ -320,7 +324,7 @@ def run_threads(
 async def run_async_checkout_loop(
     client: AsyncClient,
     profile: LoadProfile,
-    gate: PauseGate,
+    gate: CheckoutLoopPauser,
     recorder: HistoryRecorder,
     rng: random.Random,
 ) -> None:
@@ -335,7 +339,7 @@ async def run_async_checkout_loop(
 async def run_async_checkout(
     client: AsyncClient,
     profile: LoadProfile,
-    gate: PauseGate,
+    gate: CheckoutLoopPauser,
     recorder: HistoryRecorder,
     hold_s: float,
 ) -> None:
@@ -360,7 +364,7 @@ async def run_async_checkout(
 async def run_tasks(
     servername: str,
     client_count: int,
-    gate: PauseGate,
+    gate: CheckoutLoopPauser,
     recorder: HistoryRecorder,
     rng: random.Random,
 ) -> None:
@@ -382,7 +386,7 @@ async def run_tasks(
 
 
 async def run_child_checkouts(
-    client: AsyncClient, gate: PauseGate, recorder: HistoryRecorder
+    client: AsyncClient, gate: CheckoutLoopPauser, recorder: HistoryRecorder
 ) -> None:
     """Make a few checkouts in a forked child, using the client inherited from its parent."""
     for _ in range(CHILD_CHECKOUTS):
@@ -420,7 +424,7 @@ def main(kind: str, servername: str, history: str, seed: str, clients: str) -> N
     """Run sync ("threads") or async clients, and log their checkouts to ``history``."""
     client_count = int(clients)
     recorder = HistoryRecorder(Path(history))
-    gate = PauseGate(loop_count=len(assign_profiles([None] * client_count)))
+    gate = CheckoutLoopPauser(loop_count=len(assign_profiles([None] * client_count)))
     rng = random.Random(int(seed))
     warm_up(servername)
     logging.getLogger("palclient").addHandler(RequestLogHandler(recorder))

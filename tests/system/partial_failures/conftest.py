@@ -26,7 +26,7 @@ def triad(tmp_path, ttl_s):
 
 @pytest.fixture
 def watch(record_property):
-    """Return a function that calls `Workload.watch` and records the outcome for the summary."""
+    """Return a function that calls `ClientWorkload.watch` and records its outcome."""
 
     def watch_and_record(workload, **limits):
         outcome = workload.watch(**limits)

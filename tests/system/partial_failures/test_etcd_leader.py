@@ -8,7 +8,7 @@ import pytest
 from tests.support.etcd.cluster import ETCD, RestartableProcess
 from tests.system.partial_failures.faults import REJECT, TO_ETCD_PORTS
 from tests.system.partial_failures.triad import ETCD_PORT, SERVER_HOSTS, wait_for
-from tests.system.partial_failures.workload import MAX_GAP_S, Workload
+from tests.system.partial_failures.workload import MAX_GAP_S, ClientWorkload
 
 pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(400)]
 
@@ -28,7 +28,7 @@ def test_leader_with_blocked_etcd_ports_transfers_leadership_each_time(triad, wa
     """
     triad.primary.filter_packets(f"{TO_ETCD_PORTS} {verdict}")
     triad.start()
-    workload = Workload(triad)
+    workload = ClientWorkload(triad)
     for _ in range(2):
         transfers = triad.count_leader_transfers()
         triad.move_etcd_leader(triad.primary)
@@ -58,7 +58,7 @@ def test_no_transfer_while_triad_has_quorum(triad, watch):
     triad.tertiary.filter_packets(f"tcp dport {ETCD_PORT + 1} drop")
     triad.start()
     transfers = triad.count_leader_transfers()
-    workload = Workload(triad)
+    workload = ClientWorkload(triad)
     triad.move_etcd_leader(triad.tertiary)
     watch(workload).assert_served(MAX_GAP_S)
     assert triad.count_leader_transfers() == transfers

@@ -4,7 +4,7 @@ import pytest
 
 from tests.system.partial_failures.faults import TO_ETCD_PORTS, TO_LICENSE_PORT
 from tests.system.partial_failures.triad import wait_for
-from tests.system.partial_failures.workload import Workload
+from tests.system.partial_failures.workload import ClientWorkload
 
 pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(300)]
 
@@ -19,7 +19,7 @@ def ttl_s():
 
 def test_master_hands_over_when_clients_cannot_reach_it(triad, watch):
     triad.start()
-    workload = Workload(triad)
+    workload = ClientWorkload(triad)
     triad.primary.filter_packets(f"{TO_LICENSE_PORT} drop")
     watch(workload).assert_served(MAX_GAP_S)
     wait_for(triad.secondary.is_master, "the secondary is the master")
@@ -32,7 +32,7 @@ def test_etcd_leader_hands_over_when_peers_cannot_reach_it(triad, watch):
     """
     triad.secondary.filter_packets(f"{TO_ETCD_PORTS} drop")
     triad.start()
-    workload = Workload(triad)
+    workload = ClientWorkload(triad)
     # On a busy machine, an ordinary election can depose the leader before the server acts.
     for _ in range(3):
         triad.move_etcd_leader(triad.secondary)

@@ -17,7 +17,7 @@ from tests.system.partial_failures.faults import (
     firewall,
     reboot_behind,
 )
-from tests.system.partial_failures.workload import MAX_GAP_S, Workload
+from tests.system.partial_failures.workload import MAX_GAP_S, ClientWorkload
 
 pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(400)]
 
@@ -97,7 +97,7 @@ def test_triad_survives_fault(triad, watch, name, role):
         fault.prepare(triad, server)
     triad.start()
     triad.move_etcd_leader(server)
-    workload = Workload(triad)
+    workload = ClientWorkload(triad)
 
     fault.inject(triad, server)
     outcome = watch(workload, min_s=fault.min_watch_s)

@@ -10,7 +10,7 @@ from tests.support.fixtures.wheel_install import install_wheel
 from tests.support.releases import release_source
 from tests.system.partial_failures.faults import TO_LICENSE_PORT
 from tests.system.partial_failures.triad import LICENSE_PORT, SERVERNAME, wait_for
-from tests.system.partial_failures.workload import MAX_GAP_S, Workload
+from tests.system.partial_failures.workload import MAX_GAP_S, ClientWorkload
 
 pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(400)]
 
@@ -74,7 +74,7 @@ def test_installed_application_keeps_seat_through_handover_and_failback(triad, w
 
 def test_older_clients_trigger_handover_when_master_is_unreachable(triad, watch):
     triad.start()
-    workload = Workload(triad, source=release_source(RELEASE_0_8_0))
+    workload = ClientWorkload(triad, source=release_source(RELEASE_0_8_0))
     block_license_port(triad.primary, *triad.clients)
     watch(workload).assert_served(MAX_GAP_S)
     assert triad.secondary.is_master()
@@ -88,7 +88,7 @@ def test_primary_fails_back_once_with_port_closed_between_servers(triad, watch):
     for server in triad.servers:
         block_license_port(server, *(peer.machine for peer in triad.servers))
     triad.start()
-    workload = Workload(triad)
+    workload = ClientWorkload(triad)
     term = current_term(triad)
 
     triad.primary.stop()
@@ -119,7 +119,7 @@ def test_master_behind_tcp_proxy_stays_until_its_proxy_fails(triad, watch):
     triad.enable_tls()
     proxies = [start_proxy(triad, server) for server in triad.servers]
     triad.start()
-    workload = Workload(triad)
+    workload = ClientWorkload(triad)
     term = current_term(triad)
     watch(workload).assert_served(MAX_GAP_S)
     assert current_term(triad) == term
@@ -138,7 +138,7 @@ def test_master_does_not_hand_over_to_older_secondary(triad):
     triad.secondary.environment["PYTHONPATH"] = str(release_source(RELEASE_0_8_0).directory)
     triad.start()
     assert "palserver/0.8.0" in triad.secondary.output
-    workload = Workload(triad)
+    workload = ClientWorkload(triad)
     term = current_term(triad)
     block_license_port(triad.primary, *triad.clients)
     workload.watch(max_s=12)
@@ -152,9 +152,9 @@ def test_one_blocked_client_does_not_move_master(triad, watch):
     """pc2 cannot reach the master, which must keep its role because it still serves pc1."""
     block_license_port(triad.primary, triad.clients[1])
     triad.start()
-    workload = Workload(triad)
+    workload = ClientWorkload(triad)
     term = current_term(triad)
-    blocked = Workload(triad, host="pc2", seats=0)
+    blocked = ClientWorkload(triad, host="pc2", seats=0)
     watch(workload).assert_served(MAX_GAP_S)
     assert blocked.times_of("granted") == []
     assert current_term(triad) == term
@@ -170,10 +170,10 @@ def test_handover_for_one_client_is_undone_if_it_locks_out_others(triad):
     triad.start()
     term = current_term(triad)
 
-    Workload(triad, host="pc2", seats=0)
+    ClientWorkload(triad, host="pc2", seats=0)
     wait_for(triad.secondary.is_master, "the only client moves the master")
 
     # Starting pc1's applications causes a second handover, back to the primary.
-    Workload(triad).watch().assert_served(MAX_GAP_S)
+    ClientWorkload(triad).watch().assert_served(MAX_GAP_S)
     assert triad.primary.is_master()
     assert current_term(triad) == term + 2

@@ -40,7 +40,7 @@ class WorkloadResult(NamedTuple):
         assert self.extra_grants == 0, self
 
 
-class Workload:
+class ClientWorkload:
     """Starts the applications on a client machine. They run until the triad is closed."""
 
     def __init__(

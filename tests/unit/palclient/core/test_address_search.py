@@ -10,7 +10,7 @@ from tests.support.simulated.manual_search import (
     PRIMARY,
     SECONDARY,
     TERTIARY,
-    ManualSearch,
+    SteppedMasterSearch,
     make_tracker,
     redirect_to,
 )
@@ -25,7 +25,7 @@ def start_search(cached_addresses=(), **topology_fields):
     """Start a checkout from one host name, whose addresses an earlier search may have cached."""
     tracker = make_tracker("27000@lic", **topology_fields)
     tracker.ip_addresses = cached_addresses
-    return ManualSearch(tracker)
+    return SteppedMasterSearch(tracker)
 
 
 def requested_addresses(search):

@@ -10,7 +10,7 @@ from palclient.core.topology import NodeFailed
 from palclient.errors import SeatsTaken, TriadUnavailable
 from palclient.models import Role
 from palclient.values import replace
-from tests.support.simulated.manual_search import GRANT, PRIMARY, ManualSearch, make_tracker
+from tests.support.simulated.manual_search import GRANT, PRIMARY, SteppedMasterSearch, make_tracker
 from tests.support.simulated.runner import ScriptedResponse
 from tests.support.simulated.scripted_triad import (
     ROLE_NAMES,
@@ -253,7 +253,7 @@ def test_rollback_needs_majority_that_includes_master(states, cluster_size, expe
 
 def test_failure_during_confirmation_period_reports_pending_rollback():
     """The client knows term 7, and times out before it can confirm a restored master of term 3."""
-    search = ManualSearch(make_tracker("27000@lic1", term=7), timeout_s=1)
+    search = SteppedMasterSearch(make_tracker("27000@lic1", term=7), timeout_s=1)
     status = {"state": "master", "quorum": True, "master": "primary", "triad": ["27000@lic1"]}
     # The outdated grant is rejected, and triggers the status request that follows.
     search.respond(PRIMARY, GRANT, term=3)

@@ -22,7 +22,7 @@ from tests.support.simulated.manual_search import (
     SECONDARY,
     STARTED_AT,
     TERTIARY,
-    ManualSearch,
+    SteppedMasterSearch,
     make_tracker,
     redirect_to,
 )
@@ -48,7 +48,7 @@ STALE_GRANT = GRANT | {"term": 3}
     ],
 )
 def test_retry_delay_depends_on_connection_reuse_and_retry_after(kind, failure_fields, retry_at_s):
-    search = ManualSearch()
+    search = SteppedMasterSearch()
     search.fail(PRIMARY, kind, **failure_fields)
     search.run_to_deadline()
     assert search.request_times(PRIMARY) == [0, retry_at_s]
@@ -64,7 +64,7 @@ def test_retry_delay_depends_on_connection_reuse_and_retry_after(kind, failure_f
     ],
 )
 def test_node_with_unusable_response_is_retried_after_minimum_delay(body):
-    search = ManualSearch(policy=RetryPolicy(probe_s=0.75))
+    search = SteppedMasterSearch(policy=RetryPolicy(probe_s=0.75))
     search.respond(PRIMARY, body)
     search.run_to_deadline()
     assert search.request_times(PRIMARY) == [0, 0.75]
@@ -72,7 +72,7 @@ def test_node_with_unusable_response_is_retried_after_minimum_delay(body):
 
 def test_wait_strategy_receives_time_since_search_started():
     policy = RetryPolicy(wait=lambda state: state.seconds_since_start)
-    search = ManualSearch(policy=policy, timeout_s=1000)
+    search = SteppedMasterSearch(policy=policy, timeout_s=1000)
     search.advance_to(200)
     search.fail(PRIMARY)
     search.run_to_deadline()
@@ -90,13 +90,13 @@ def test_wait_strategy_receives_time_since_search_started():
 )
 def test_batch_limit_shrinks_only_if_sent_request_times_out(kind, sent, expected_limit):
     # A timeout halves this batch of four IDs.
-    search = ManualSearch(request=RenewRequest(ids=("a", "b", "c", "d")))
+    search = SteppedMasterSearch(request=RenewRequest(ids=("a", "b", "c", "d")))
     search.fail(PRIMARY, kind, sent=sent)
     assert search.tracker.topology.batch.limit == expected_limit
 
 
 def test_long_poll_leaves_time_for_round_trip_before_deadline():
-    search = ManualSearch(make_tracker(round_trip_s=0.9), timeout_s=10)
+    search = SteppedMasterSearch(make_tracker(round_trip_s=0.9), timeout_s=10)
     search.fail(PRIMARY)
     long_poll = search.requests[-1]
     # 10 s minus the round trip and a 0.25 s margin, rounded down to whole seconds.
@@ -107,7 +107,7 @@ def test_long_poll_leaves_time_for_round_trip_before_deadline():
 @pytest.mark.parametrize("rejected_at_s, retry_at_s", [(0.25, 0.75), (0.5, 0.5), (0.75, 0.75)])
 def test_long_poll_is_resent_immediately_at_most_once_per_retry_delay(rejected_at_s, retry_at_s):
     """The secondary redirects twice to the failed primary. The retry delay is 0.5 s."""
-    search = ManualSearch()
+    search = SteppedMasterSearch()
     search.fail(PRIMARY)
     search.respond(SECONDARY, redirect_to("primary"), term=7)
     search.advance_to(rejected_at_s)
@@ -119,14 +119,14 @@ def test_long_poll_is_resent_immediately_at_most_once_per_retry_delay(rejected_a
 @pytest.mark.parametrize("master", [PRIMARY, None])
 @pytest.mark.parametrize("term", [1, 1000])
 def test_standbys_wait_for_term_after_that_of_failed_master(master, term):
-    search = ManualSearch(make_tracker(master=master, term=term))
+    search = SteppedMasterSearch(make_tracker(master=master, term=term))
     search.fail(PRIMARY)
     search.respond(SECONDARY, redirect_to("primary"), term=term)
     assert search.long_poll_terms(TERTIARY) == [str(term)]
 
 
 def test_search_without_deadline_sets_no_timer_while_all_nodes_are_busy():
-    search = ManualSearch(timeout_s=inf)
+    search = SteppedMasterSearch(timeout_s=inf)
     search.advance_to(1)
     assert search.step.wake_at is None
 
@@ -137,7 +137,7 @@ def test_search_without_deadline_sets_no_timer_while_all_nodes_are_busy():
 @pytest.mark.parametrize("timeout_s", [0, 10])
 def test_named_master_gets_head_start_over_remaining_node(timeout_s):
     """After a redirect, the named master is tried immediately, and the other node 50 ms later."""
-    search = ManualSearch(timeout_s=timeout_s)
+    search = SteppedMasterSearch(timeout_s=timeout_s)
     search.respond(PRIMARY, redirect_to("tertiary"))
     search.advance_to(0.2)
     assert search.request_times(TERTIARY) == [0]
@@ -146,13 +146,13 @@ def test_named_master_gets_head_start_over_remaining_node(timeout_s):
 
 @pytest.mark.parametrize("term, is_followed", [(6, False), (7, False), (8, True)])
 def test_redirect_is_followed_only_for_term_after_failed_term(term, is_followed):
-    search = ManualSearch(make_tracker(failed_term=7))
+    search = SteppedMasterSearch(make_tracker(failed_term=7))
     search.respond(PRIMARY, redirect_to("tertiary"), term=term)
     assert search.requests[-1].node == (TERTIARY if is_followed else SECONDARY)
 
 
 def test_failure_of_named_master_marks_its_term_as_failed():
-    search = ManualSearch()
+    search = SteppedMasterSearch()
     search.respond(PRIMARY, redirect_to("tertiary"), term=8)
     search.fail(TERTIARY)
     assert search.tracker.topology.failed_term == 8
@@ -164,7 +164,7 @@ def test_redirect_to_overloaded_master_pauses_others_if_retries_remain(timeout_s
 
     With a timeout of zero, the master is not retried, so there is nothing to wait for.
     """
-    search = ManualSearch(timeout_s=timeout_s)
+    search = SteppedMasterSearch(timeout_s=timeout_s)
     search.respond(PRIMARY, problem_body("overloaded", retry_after_s=2))
     search.respond(SECONDARY, redirect_to("primary"))
     search.run_to_deadline()
@@ -174,7 +174,7 @@ def test_redirect_to_overloaded_master_pauses_others_if_retries_remain(timeout_s
 @pytest.mark.parametrize("redirected_at_s, retry_at_s", [(0.4, 0.8), (0.5, 0.5), (0.6, 0.6)])
 def test_redirect_to_same_node_is_followed_once_per_retry_delay(redirected_at_s, retry_at_s):
     """The retry delay is 0.5 s. Without a redirect, the secondary is retried at 0.8 s."""
-    search = ManualSearch()
+    search = SteppedMasterSearch()
     search.respond(PRIMARY, redirect_to("secondary"), term=7)
     search.advance_to(0.3)
     # This response is unusable, so the secondary is scheduled for a retry.
@@ -193,7 +193,7 @@ def test_redirect_to_same_node_is_followed_once_per_retry_delay(redirected_at_s,
     "body, should_stop", [(KEY_REJECTED, True), (ELECTING, False), (problem_body("unknown"), False)]
 )
 def test_rejected_access_key_stops_search_once_other_nodes_fail(body, should_stop):
-    search = ManualSearch()
+    search = SteppedMasterSearch()
     search.respond(PRIMARY, body)
     search.fail(SECONDARY)
     assert search.result is None
@@ -206,7 +206,7 @@ def test_rejected_access_key_stops_search_once_other_nodes_fail(body, should_sto
     "unlicensed_count, is_missing", [(0, False), (1, False), (2, True), (3, True)]
 )
 def test_search_stops_if_most_nodes_have_no_license_for_feature(unlicensed_count, is_missing):
-    search = ManualSearch()
+    search = SteppedMasterSearch()
     for node in (PRIMARY, SECONDARY, TERTIARY):
         search.fail(node, FailureKind.NOT_SIGNED, is_feature_missing=node < unlicensed_count)
     result = search.run_to_deadline()
@@ -215,7 +215,7 @@ def test_search_stops_if_most_nodes_have_no_license_for_feature(unlicensed_count
 
 
 def test_feature_is_not_missing_if_one_licensed_node_responds():
-    search = ManualSearch(make_tracker(master=PRIMARY))
+    search = SteppedMasterSearch(make_tracker(master=PRIMARY))
     for node in (PRIMARY, SECONDARY):
         search.fail(node, FailureKind.NOT_SIGNED, is_feature_missing=True)
     search.respond(TERTIARY, ELECTING)
@@ -235,13 +235,13 @@ def test_search_without_responses_polls_configuration_until_it_changes(
 ):
     """The third check finds changed settings, which ends the search before its timeout."""
     has_config_changed = Mock(side_effect=[False, False, True])
-    search = ManualSearch(timeout_s=timeout_s, on_no_response=has_config_changed)
+    search = SteppedMasterSearch(timeout_s=timeout_s, on_no_response=has_config_changed)
     assert search.run_to_deadline().took_s == pytest.approx(first_check_s + 2 * interval_s)
 
 
 def test_configuration_is_checked_as_soon_as_every_node_has_failed():
     has_config_changed = Mock(return_value=True)
-    search = ManualSearch(on_no_response=has_config_changed)
+    search = SteppedMasterSearch(on_no_response=has_config_changed)
     search.fail(PRIMARY)
     search.fail(SECONDARY)
     has_config_changed.assert_not_called()
@@ -254,7 +254,7 @@ def test_configuration_is_checked_as_soon_as_every_node_has_failed():
 
 
 def test_requests_pending_at_deadline_are_reported_as_timed_out():
-    result = ManualSearch(timeout_s=200).run_to_deadline()
+    result = SteppedMasterSearch(timeout_s=200).run_to_deadline()
 
     assert result.took_s == pytest.approx(200 + DEADLINE_GRACE_S)
     assert result.may_have_acted
@@ -271,14 +271,14 @@ def test_requests_pending_at_deadline_are_reported_as_timed_out():
 
 def test_connect_timeout_of_first_attempt_is_reported_despite_short_timeout():
     """A retry that had no time to connect is omitted from the error, but a first attempt is not."""
-    search = ManualSearch(timeout_s=0.01)
+    search = SteppedMasterSearch(timeout_s=0.01)
     search.fail(PRIMARY, FailureKind.TIMED_OUT, sent=False)
     assert search.run_to_deadline().probes[0].endpoint == search.requests[0].endpoint
 
 
 def result_of_only_response(body, **topology_fields):
     """Try each node once: the primary responds with ``body``, and all other requests fail."""
-    search = ManualSearch(make_tracker(**topology_fields), timeout_s=0)
+    search = SteppedMasterSearch(make_tracker(**topology_fields), timeout_s=0)
     search.respond(PRIMARY, body)
     while search.in_flight:
         oldest_request = next(iter(search.in_flight.values()))
@@ -357,7 +357,7 @@ def test_only_master_with_outdated_term_suggests_rollback(body, expected):
     ],
 )
 def test_failure_reports_whether_all_responses_were_unsigned(kind, has_valid_response, expected):
-    search = ManualSearch()
+    search = SteppedMasterSearch()
     search.fail(PRIMARY, kind)
     if has_valid_response:
         search.respond(SECONDARY, ELECTING)
@@ -367,7 +367,7 @@ def test_failure_reports_whether_all_responses_were_unsigned(kind, has_valid_res
 @pytest.mark.parametrize("granting_node, expected", [(PRIMARY, False), (SECONDARY, True)])
 def test_cancelled_request_may_have_acted_unless_it_was_long_poll(granting_node, expected):
     """The primary has an ordinary request pending, and the other nodes have long polls."""
-    search = ManualSearch()
+    search = SteppedMasterSearch()
     search.advance_to(0.2)
     search.respond(granting_node, GRANT)
     assert search.result.may_have_acted is expected
@@ -378,7 +378,7 @@ def test_cluster_replacement_resends_request_that_may_have_been_executed():
 
     It must send that request again, and report that the first one may have taken a seat.
     """
-    search = ManualSearch()
+    search = SteppedMasterSearch()
     search.advance_to(0.2)
     for node in (SECONDARY, TERTIARY):
         search.respond(node, ELECTING, cluster="new")
@@ -391,7 +391,7 @@ def test_cluster_replacement_resends_request_that_may_have_been_executed():
 @pytest.mark.parametrize("responded_at_s, status_count", [(1, 3), (10, 0), (10.01, 0)])
 def test_stale_master_triggers_status_requests_only_before_deadline(responded_at_s, status_count):
     """A grant in an outdated term makes the client query all three nodes, to detect a restore."""
-    search = ManualSearch(timeout_s=10)
+    search = SteppedMasterSearch(timeout_s=10)
     search.advance_to(responded_at_s)
     search.respond(PRIMARY, STALE_GRANT)
     search.run_to_deadline()
@@ -404,7 +404,7 @@ def test_stale_master_triggers_status_requests_only_before_deadline(responded_at
 )
 def test_failed_long_poll_is_described_as_held_only_if_it_timed_out(kind, expected):
     """The error says that a node "held" the request only if the node may have been waiting."""
-    search = ManualSearch()
+    search = SteppedMasterSearch()
     search.respond(PRIMARY, ELECTING)  # The client follows up with a long poll.
     search.fail(PRIMARY, kind, sent=True)
     long_poll_probe = search.run_to_deadline().probes[1]
