@@ -40,6 +40,7 @@ def test_borrow_follows_redirect(scenario, by_lease):
     if by_lease:
         lease.borrow(for_s=3000)
     else:
+        # The client borrows the seat of its existing lease, as `Lease.borrow` does.
         scenario.client.borrow("F", for_s=3000)
 
     assert lease.is_borrowed is True

@@ -55,6 +55,7 @@ def test_lease_moves_to_new_server_when_old_server_is_down(scenario, redirect_af
 
 
 def test_moved_lease_returns_old_seat_when_old_server_recovers(scenario):
+    """An outage of half a TTL moves the lease. Its old seat must be freed before it expires."""
     lease = scenario.checkout()
     new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
     scenario.old_server.is_down = True

@@ -232,6 +232,7 @@ def test_refresh_of_trial_prefers_borrowed_seat_only_if_unused(app, is_used, exp
     app.server.is_down = True
     lease = app.checkout(has_trial=True, timeout=1, offline="prefer")
     app.server.is_down = False
+    # Borrow a seat, either through another lease that keeps using it, or without a lease.
     if is_used:
         app.scenario.checkout().borrow(for_s=3600)
     else:

@@ -33,6 +33,7 @@ def test_late_grant_in_old_session_does_not_release_moved_lease(scenario):
 
 @pytest.mark.parametrize("change", ["move", "rename"])
 def test_leases_in_shared_session_follow_their_own_ini_files(scenario, change):
+    """The server is replaced or renamed. Only the lease whose INI file is updated survives."""
     publisher_keys = scenario.admin.client_options["publisher_keys"]
     other_ini = scenario.directory / "other.ini"
     other_ini.write_text(scenario.admin.ini_path.read_text())

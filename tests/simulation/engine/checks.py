@@ -225,7 +225,7 @@ class InvariantChecker:
         """Check that no lease is valid for longer than its confirmed requests allow."""
         now = client.local_now
         for lease_id, record in client.records.items():
-            # a returned lease must not be valid
+            # A returned or unconfirmed lease gets deadline 0, so it must not be valid at all.
             deadline = (
                 self._deadlines.get(lease_id, 0.0) if lease_id in client.leases._records else 0.0
             )
@@ -376,6 +376,7 @@ class InvariantChecker:
         # A master is only recorded once it has responded to a request.
         is_start_known = self._last_master == (node.name, node.term)
         for lease_id, count in seats_by_checkout(node).items():
+            # A seat without a holder must be gone once this master has served for a TTL plus 5%.
             if (
                 lease_id not in live_ids
                 and is_start_known
@@ -393,6 +394,7 @@ class InvariantChecker:
                 ),
                 count,
             )
+            # A checkout that shares another one's seats counts as zero.
             if count != requested and (count or not self.seats_shared_by_user):
                 self.fail(
                     "exactly once", f"{lease_id} holds {count} seats but requested {requested}"

@@ -133,6 +133,7 @@ class SimulatedClient:
     ) -> str:
         """Request seats; ``on_done`` receives the checkout id and the result."""
         self.checkout_count += 1
+        # A reproducible UUID, made of the client's number and its checkout count.
         lease_id = f"00000000-0000-4000-8000-{self.number:06x}{self.checkout_count:06x}"
         holder = Holder(user=self.user, host=self.name)
         request = CheckoutRequest(
@@ -202,6 +203,7 @@ class SimulatedClient:
     ) -> str:
         """Borrow a seat; ``on_done`` receives its ID and whether the request succeeded."""
         self.checkout_count += 1
+        # A reproducible UUID, made of the client's number and its checkout count.
         seat_id = f"00000000-0000-4000-8000-{self.number:06x}{self.checkout_count:06x}"
         checkout = CheckoutRequest(
             id=seat_id,

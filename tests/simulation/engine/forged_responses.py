@@ -175,6 +175,7 @@ class ResponseForgeryInjector:
             ),
             body=call.request.body,
         )
+        # The server passes the signed reply to a callback, so collect it in a list.
         replies: list[Reply] = []
         _with_signature(replies.append, signer, request)(write_reply(status, body))
         return replies[0]
@@ -191,7 +192,7 @@ class ResponseForgeryInjector:
             **{name: response_body[name] for name in ("node", "role", "cluster", "term")},
             **{name: request_body[name] for name in ("feature", "version", "count", "nonce")},
             "id": call.request.target.rpartition("/")[2],
-            "seq": 10**12,
+            "seq": 10**12,  # higher than any genuine sequence number
             "ttl_s": 9.0,
         }
         return self._sign_reply(signer, call, 201, grant)

@@ -150,6 +150,7 @@ class BaseTriadSimulation:
         count = profile.multi_seat_count if is_multi_seat else 1
         timeout_s = rng.choice((0.0, 0.5, 6.0, 12.0))
         wait_s = rng.choice((0.0, 0.0, 3.0))
+        # How long the client holds the seats, and how long it pauses before its next request.
         hold_s = rng.expovariate(1 / profile.hold_s)
         think_s = rng.expovariate(1 / profile.think_s)
 
@@ -166,6 +167,7 @@ class BaseTriadSimulation:
                 client.checkin(lease_id)
                 self.world.after(think_s, lambda: self._next_checkout(client))
 
+        # A suspended client tries again later. The random load ends with the fault phase.
         if client.is_asleep:
             self.world.after(0.5, lambda: self._next_checkout(client))
         elif self.world.now >= self.fault_phase_s:
@@ -325,9 +327,13 @@ class BaseTriadSimulation:
         self.world.after(CHECKIN_DELAY_S, lambda: self._next_final_checkout(clients))
 
     def _next_final_checkout(self, clients: list[SimulatedClient]) -> None:
-        """Let the next client check out. The new client requests all free seats."""
+        """Start the next checkout of the final liveness check.
+
+        Each client requests one seat, except the new client, which requests all free seats.
+        """
         free = self.checks.free_seats()
         if not free:
+            # No seat is available, so the remaining clients cannot expect a grant.
             self.checks.expect_grants(())
         elif clients:
             client = clients.pop(0)

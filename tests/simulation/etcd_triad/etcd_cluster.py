@@ -101,6 +101,7 @@ class FakeEtcdCluster:
         ]
         if len(voters) < 2 or self.leader not in voters:
             self.leader = ""
+            # A new election number cancels any election that is already scheduled.
             self._elections = self._elections + 1
             if len(voters) >= 2:
                 elect = partial(self._elect, self._elections, self.world.rng.choice(voters))

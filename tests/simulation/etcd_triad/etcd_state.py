@@ -40,11 +40,11 @@ class FakeEtcdState:
         self.pairs = {}
         self.log = []
         self.leases = {}
-        self.compacted = 0
+        self.compacted = 0  # the oldest revision that can still be read
         self.raft_term = 2
-        self.is_full = False
+        self.is_full = False  # whether the NOSPACE alarm is active
         self.on_commit = lambda _events: None
-        self._events = []
+        self._events = []  # the changes that are not committed yet
         self._lease_ids = 0
 
     @property
@@ -276,12 +276,14 @@ def _collect_puts(request, limit):
     branches = [request.get(name, ()) for name in ("compare", "success", "failure")]
     count = max(map(len, branches))
     if count > limit:
+        # 3 is the gRPC status INVALID_ARGUMENT.
         raise EtcdError("too many operations in txn request", 3)
     puts = []
     for operation in (*branches[1], *branches[2]):
         if "request_put" in operation:
             puts.append(operation["request_put"])
         elif "request_txn" in operation:
+            # A nested transaction gets only the remainder of the limit.
             puts += _collect_puts(operation["request_txn"], limit - count)
     return puts
 

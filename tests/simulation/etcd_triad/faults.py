@@ -80,6 +80,7 @@ def reread(history, randoms):
     text = history.build_license(
         seats=1 + int(randoms[1] * history.profile.seats),
         primary_is_master=randoms[2] < 0.5,
+        # A fault has only four random numbers, so derive a fifth for the heartbeat interval.
         interval=_pick([None, None, 1, 2], randoms[2] * 2 % 1),
     )
     target = _pick_server(history, randoms[0])

@@ -184,11 +184,13 @@ class EtcdTriadSimulation(BaseTriadSimulation):
         else:
             self._start_nodes()
         self._schedule_load_and_faults()
+        # Take etcd snapshots for the fault that restores one.
         for _ in range(2):
             world.at(self.rng.uniform(0, FAULT_PHASE_S / 2), self._take_snapshot)
         world.at(FAULT_PHASE_S, self._heal)
         healed_at = FAULT_PHASE_S + self.profile.max_extended_ttl_s
         world.run_until(healed_at + MIN_SETTLE_S)
+        # Wait for a stable master. Client contact triggers any pending failback now.
         while world.now < healed_at + MAX_SETTLE_S and not self._has_settled():
             self._contact_primary()
             world.advance(1)

@@ -21,11 +21,11 @@ class SimulatedEventLoop(asyncio.AbstractEventLoop):
         self.clock = clock
         self.context = contextvars.Context()
         self.is_paused = False
-        self._slept_s = 0.0
+        self._slept_s = 0.0  # the total time for which the machine was suspended
         self._asleep_since = None
         self._ready = deque()
-        self._overdue = []
-        self._tasks = {}
+        self._overdue = []  # timers that became due during a pause
+        self._tasks = {}  # used as an ordered set
         self._is_draining = False
         self._is_closed = False
 

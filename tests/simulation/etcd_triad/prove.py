@@ -95,7 +95,7 @@ def run_mutations(pool, seed):
 
 
 def main(argv=None):
-    """Run everything; return the exit status."""
+    """Run the random histories and mutations, or replay one history. Return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.etcd_triad.prove")
     parser.add_argument("--histories", type=int_at_least(1), default=DEFAULT_HISTORIES)
     parser.add_argument("--seed", type=int, default=1, help="the first one")

@@ -207,8 +207,8 @@ class SimulatedTriadServer:
         for request in open_requests.values():
             request.reply(RESET, b"")
 
-        # Closing this simulated loop cancels its tasks and blocks its requests to etcd. It can
-        # still run the task that closes the files, and the second close cleans up after that.
+        # Cancel the process's tasks first. A closed simulated loop cannot reach etcd, but can
+        # still run `_close_files`. The second close cancels any task that this leaves behind.
         loop.close()
         loop.start(_close_files(node))
         loop.close()

@@ -28,6 +28,7 @@ class MachineReplacementScenario(dict):
     """The machines ``a`` to ``d``. A string such as ``"abc"`` names several of them."""
 
     def __init__(self, history, directory):
+        """Name the triad's servers a to c, and add d, a spare tertiary on the next port."""
         self.history = history
         self._ids = count()
         spare = SimulatedTriadServer(

@@ -130,9 +130,11 @@ def test_triad_remembers_term_of_standalone_member_across_restart():
         start_standalone(history, standalone)
         for server in peers:
             server.start()
+            # This task stores the standalone server's term. The simulation does not start it.
             server.loop.start(server.admin.previous_servers.watch())
         advance(history, 4)
         term = get_term(standalone)
+        # Restart the peers without the standalone server, so that they rely on the stored term.
         for server in history.nodes:
             server.crash()
         for server in peers:

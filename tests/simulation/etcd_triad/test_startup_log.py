@@ -42,6 +42,7 @@ def stopped_triad():
 
 
 def test_staggered_startup_logs_no_warnings(stopped_triad, log_messages):
+    """The machines start one by one, each server five seconds before its etcd member."""
     for server, member in zip(stopped_triad.nodes, MEMBERS, strict=True):
         start_server(server)
         advance(stopped_triad, 5)

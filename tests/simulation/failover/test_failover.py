@@ -144,9 +144,11 @@ def configure_nodes(triad: ScriptedTriad, node_lines: list[str], ttl_s: float = 
 def run_checkout_scenario(node_lines: list[str], options: dict[str, str]) -> list[str]:
     """Run one checkout against scripted nodes. Return a line per request, then the outcome."""
     triad = ScriptedTriad(
+        # The client's random number generator always returns this value.
         random=float(options.get("random", 0)),
         servers=options.get("servers", "27000@lic1,27001@lic2,27002@lic3"),
     )
+    # "known=primary@7" means that the client already knows this master and term.
     if "known" in options:
         role, _, term = options["known"].partition("@")
         triad.set_known_master(role, int(term))

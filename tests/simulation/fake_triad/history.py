@@ -107,6 +107,7 @@ class FakeTriadSimulation(BaseTriadSimulation):
         for node in self.nodes:
             node.after_step = self.checks.after_node
         for client in self.clients:
+            # Each group of `clients_per_user` consecutive clients runs as the same user.
             client.user = self.clients[client.number // profile.clients_per_user].name
             self._attach_checks(client)
         self.servername = servername

@@ -232,6 +232,7 @@ def _accepting_old_heartbeats(original: Any) -> Any:
 
     def replacement(self: Replica, request: Any, now: float) -> Any:
         reply = original(self, request, now)
+        # The huge `op` claims that the follower has all of the old master's operations.
         return (
             replace(reply, accepted=True, term=request.term, op=10**9)
             if request.leading and request.term < self.ballot.term
@@ -247,6 +248,7 @@ def _ignore_voter_tables() -> Iterator[None]:
     original = Replica._start_fetch
 
     def start_fetch(self: Replica, source: Any, lineage: Any, now: float, **kwargs: Any) -> None:
+        # BARRIER means elected, but not yet serving.
         if self.state is ReplicaState.BARRIER:
             self._begin_term(now)
         else:

@@ -92,7 +92,7 @@ def plan_batches(seed: int, histories: int | None) -> Iterator[tuple[str, int, i
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Run everything and print the table; return the exit status."""
+    """Run the random histories and mutations, print a report, and return the exit status."""
     options = parse_arguments(argv)
     print(f"Seed {options.seed}; again: {format_rerun_command(options)}", flush=True)
     started_at = time.monotonic()
@@ -102,6 +102,7 @@ def main(argv: list[str] | None = None) -> int:
         mutation_results = [] if options.no_mutations else run_mutations(pool, options.seed)
         over_issued = {} if options.no_mutations else run_flexnet(pool, options.seed)
     print_report(summary, mutation_results, over_issued, elapsed_s)
+    # Over-issue is expected in the FLEXnet mode, but is a failure with replication.
     summary.failed += [
         (PROFILES_BY_GRANT_MODE["replicated"], seed) for seed in over_issued.get("replicated", ())
     ]
@@ -109,6 +110,7 @@ def main(argv: list[str] | None = None) -> int:
         print(f"\n--- profile {profile.name}, seed {seed}, as few faults as still break it ---")
         print("\n".join(shrink_history(seed, profile, run_history).trace))
     status, verdict = summarize_result(summary, mutation_results, over_issued)
+    # Make the rerun command repeat the same histories, however long they take.
     options.seconds = None
     options.histories = sum(summary.histories.values())
     print(f"\n{verdict} Seed {options.seed}; again: {format_rerun_command(options)}")
@@ -120,6 +122,7 @@ def summarize_result(
 ) -> tuple[int, str]:
     """Return the exit status and its meaning."""
     missed = [f"{result.rule!r}" for result in mutation_results if result.is_missed]
+    # The FLEXnet mode has no replication, so it must over-issue, like a mutation.
     if over_issued and not over_issued["flexnet"]:
         missed.append('grants="flexnet"')
     if summary.failed:

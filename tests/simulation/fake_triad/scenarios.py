@@ -382,6 +382,7 @@ def _crash_during_catch_up(
     """
     history = ScriptedTriadSimulation()
     primary, _, tertiary = history.nodes
+    # Cut off the secondary, so that only the primary and the tertiary store the grant.
     partition_candidates(history, 2.0)
     _, errors = history.checkout(history.clients[0], timeout_s=0.5)
 
@@ -390,6 +391,7 @@ def _crash_during_catch_up(
 
     def crash_on_table_chunk(event: Event, *, not_before: float = 0.0) -> None:
         if isinstance(event, PeerReply) and isinstance(event.message, TableChunkResponse):
+            # Crash after this many effects, such as disk writes, of handling the chunk.
             tertiary.crash_after_effects = surviving_writes
         handle(event, not_before=not_before)
 
@@ -433,10 +435,12 @@ def _cut_power_during_flush(
     The next master cannot know the grant, so no client may have received it. Return the failed
     checks.
     """
+    # Cut off the secondary, so that only the primary and the tertiary receive the grant.
     partition_candidates(history, 2.0)
     for node in history.nodes:
         node.disk.fsync = True
         node.disk.flush()
+    # Make the next flush slow, and end it with a power cut that loses all of its entries.
     unpowered.flush_s = 0.5
     unpowered.entries_surviving_flush = 0
     history.checkout(history.clients[0], timeout_s=0.5)
@@ -472,6 +476,7 @@ def _cut_power_during_catch_up(surviving_writes: int) -> tuple[str, ...]:
     """
     history = ScriptedTriadSimulation()
     primary, _, tertiary = history.nodes
+    # Cut off the secondary, so that only the primary and the tertiary store the grant.
     partition_candidates(history, 2.0)
     _, errors = history.checkout(history.clients[0], timeout_s=0.5)
 
@@ -482,6 +487,7 @@ def _cut_power_during_catch_up(surviving_writes: int) -> tuple[str, ...]:
 
     def crash_on_table_chunk(event: Event, *, not_before: float = 0.0) -> None:
         if isinstance(event, PeerReply) and isinstance(event.message, TableChunkResponse):
+            # Cut the power during the next flush, keeping this many of its entries.
             tertiary.entries_surviving_flush = surviving_writes
         handle(event, not_before=not_before)
 
@@ -595,9 +601,11 @@ def delayed_heartbeat_responses() -> tuple[str, ...]:
     history = ScriptedTriadSimulation()
     failover_time_s = failover_s(HEARTBEAT_S)
     history.checks.allow_lease_loss()
+    # Delay each message by 0.7 s, so that a response arrives 1.4 s after its heartbeat.
     history.world.network.delay_s = (0.7, 0.7)
     history.world.advance(2 * failover_time_s)
 
+    # Isolate the primary: first its outgoing messages, then its incoming ones.
     history.world.network.cut_links |= {("primary", "secondary"), ("primary", "tertiary")}
     history.world.advance(1.5)  # Its last responses arrive.
     history.world.network.cut_links |= {("secondary", "primary"), ("tertiary", "primary")}
@@ -645,6 +653,7 @@ def _restart_after_vote(after_step: StepCallback) -> StepCallback:
     voted: list[Effect] = []
 
     def restart_on_first_vote(node: SimulatedNodeProcess, effects: tuple[Effect, ...]) -> None:
+        """Run the wrapped callback, and restart the node after its first vote for the primary."""
         after_step(node, effects)
         votes = [
             effect

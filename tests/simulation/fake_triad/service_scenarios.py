@@ -48,6 +48,7 @@ def _fail_over_with_queue(crash_delay_s: float) -> tuple[str, ...]:
 
     served: list[str] = []
     waiting: set[str] = set()
+    # The leaver gives up after 0.9 s. It later acts as the newcomer.
     for client, wait_s in ((first, 60.0), (leaver, 0.9), (second, 60.0)):
         _join_queue(history, client, wait_s, served, waiting)
     history.world.advance(2)
@@ -136,6 +137,7 @@ def partitioned_master() -> tuple[str, ...]:
     holder.checkin(lease_id)
     history.world.advance(0.1)
 
+    # The waiter needs two seats, which are not free, so it must queue.
     waiter.checkout(FEATURE, count=2, timeout_s=1.0, wait_s=2.0, on_done=ignore_result)
     history.world.advance(2.4)
     impatient.checkout(FEATURE, count=1, timeout_s=0.0, wait_s=0.0, on_done=ignore_result)
@@ -151,6 +153,7 @@ def partitioned_master() -> tuple[str, ...]:
     leaked = [
         f"leak: {lease_id} is still taken" for lease_id in seats_by_checkout(_find_master(history))
     ]
+    # E4 is the rule that a second node must have an operation before the master confirms it.
     return (
         *[f"E4: {operation} was confirmed by one node alone" for operation in confirmed],
         *leaked,
@@ -203,6 +206,7 @@ def queued_client_times_out() -> tuple[str, ...]:
 
     waiter.checkout(FEATURE, count=1, timeout_s=0.5, wait_s=20.0, on_done=ignore_result)
     history.world.advance(0.3)
+    # A two-second partition makes the waiter time out. It can only cancel once that has healed.
     _partition(history, waiter.name, {node.name for node in history.nodes})
     history.world.after(2.0, history.world.network.cut_links.clear)
     history.world.advance(3.5)

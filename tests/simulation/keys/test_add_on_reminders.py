@@ -299,6 +299,7 @@ def test_no_add_on_reminder_for_upgrade_trial_or_distant_expiry(subscriber, case
     page = start_and_read_license_window(subscriber)
 
     assert page.icon == "success"
+    # The window has a row for the main feature, and none for an add-on.
     assert len(page.facts) == 1
     assert subscriber.reminder_times == []
 

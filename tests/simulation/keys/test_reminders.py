@@ -28,6 +28,7 @@ def test_reminder_appears_when_refusal_arrives_after_startup(active_subscriber):
 
 
 def test_no_reminder_appears_when_renewal_arrives_after_startup(active_subscriber):
+    """The 30-day license is about to expire. Its renewal fails at one start, but not the next."""
     working_shop = active_subscriber.shop_handler
     active_subscriber.fail_shop_requests(OSError())
     active_subscriber.jump_clock(26 * DAY_S)
@@ -61,6 +62,7 @@ def test_no_reminder_appears_while_renewal_thread_is_starting(active_subscriber,
     start_check = renewer.BackgroundCall
     active_subscriber.run_renewal_checks()
 
+    # Run the event loop just before the renewal's background call starts.
     def process_events_then_start(call):
         app.process_events()
         return start_check(call)

@@ -215,8 +215,9 @@ def test_unwritable_key_file_is_not_reported_as_failed_renewal(due_subscriber, c
 def test_dialog_reports_renewal_failure_if_key_file_is_unwritable(
     due_subscriber, error, message, default_button
 ):
-    """Checks the license window just before expiry, and the startup dialog just after it."""
+    """A renewal failure that cannot be stored must still be shown, before and after expiry."""
     due_subscriber.fail_shop_requests(error)
+    # Read the license window on the license's last day, and the startup dialog after expiry.
     due_subscriber.jump_clock(29 * DAY_S)
     pages = [start_and_read_license_window(due_subscriber)]
     due_subscriber.exit_apps()
@@ -235,6 +236,7 @@ def test_license_is_installed_if_key_file_becomes_unwritable_during_renewal(
 
 
 def test_refusal_is_kept_in_memory_if_key_file_is_unwritable(due_subscriber, monkeypatch):
+    """The disk fails during a renewal request. The keyring must still report the refusal."""
     due_subscriber.fail_shop_requests(ActivationRefused("Your card was declined."))
     call_during_shop_request(due_subscriber, lambda: fail_key_file_writes(monkeypatch))
     publisher_keys = (bytes.fromhex(due_subscriber.local_license.key.public),)

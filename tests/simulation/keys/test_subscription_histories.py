@@ -39,6 +39,7 @@ class SubscriptionSimulation:
         self.random = Random(seed)
         self.ends_at = START_S + days * DAY_S
         rng = self.random
+        # Any 12 consecutive seeds cover each usage pattern twice with dialogs, and once without.
         self.usage_pattern = USAGE_PATTERNS[seed % 4]
         self.has_dialogs = seed // 4 % 3 < 2
         self.remind_days = rng.choice((7, 7, 3, 0))
@@ -60,6 +61,7 @@ class SubscriptionSimulation:
             (*self._random_period(0.1, 6), rng.choice(("down", "slow", "login page")))
             for _ in range(days // 40 + 1)
         ]
+        # Draw four (time, kind) pairs, and keep the first and the third in order of time.
         self.key_changes = sorted(
             (self._random_period(0, 0)[0], kind) for kind in ("refund", "evaluation") * 2
         )[::2]
@@ -268,6 +270,7 @@ class SubscriptionSimulation:
     def _simulate_user_actions(self):
         """Enter a new key if one is scheduled, and dismiss reminders, sometimes after paying."""
         now = self.subscriber.now
+        # Each key change is (due time, kind). It stays scheduled until its key is activated.
         if self.key_changes and self.key_changes[0][0] <= now:
             key = (
                 "EVALUATION"
@@ -283,6 +286,7 @@ class SubscriptionSimulation:
                     self.paid_at = now
 
         for app in self.subscriber.apps:
+            # The user presses Renew on one in ten pages that have it as the default button.
             page = app.reminder_window.page if app.reminder_window else app.page
             if page and page.default is ButtonAction.RENEW and self.random.random() < 0.1:
                 self.renew_pressed_at = now
@@ -312,6 +316,7 @@ class SubscriptionSimulation:
             return
         self.event_counts["paid"] += 1
         assert all(app.is_licensed for app in self.subscriber.apps), self._describe_time(now)
+        # If no application holds the subscribed feature, a checkout must succeed instead.
         if not self.has_dialogs or self.acquired_feature != self.feature:
             checkout(self.feature, **self.subscriber.local_license.arguments).checkin()
 
@@ -323,6 +328,7 @@ class SubscriptionSimulation:
         self.checked_expiry = expires_at
         remind_from = expires_at - self.remind_days * DAY_S
         self.event_counts["ended"] += 1
+        # A reminder is only required if one run covered two minutes of the reminder period.
         has_run = any(
             min(stop, expires_at) - max(start, remind_from) >= 120
             for start, stop in self.run_periods

@@ -135,8 +135,8 @@ class ClientApplicationDriver:
             # HTTP.
             if client is not None and _has_tls(arguments):
                 self.backend.tls_users.add(holder.user)
-            # Any INI file can enable TLS through LICENSE_SITE_SETTINGS. The handle stores that as
-            # -1.
+            # Any INI file can enable TLS through LICENSE_SITE_SETTINGS. If one does, store -1,
+            # which never equals the site's count, so that `_may_refuse_tls_downgrade` notices.
             had_tls = any(b"CAFILE" in path.read_bytes() for path in self._existing_ini_files())
             self.handles[client_spec] = ClientHandle(
                 client_spec, arguments, client, -1 if had_tls else self.site.tls_writes
@@ -370,6 +370,7 @@ class ClientApplicationDriver:
             self.backend.advance(1.0)
             self.advance_dialogs()
         while self._dialogs:
+            # This dialog is still open, which is only acceptable if a new client fails too.
             dialog = self._dialogs.pop()
             dialog.close()
             fresh_result = self._call_fresh_client(dialog.handle, "checkout")
@@ -433,9 +434,11 @@ class ClientApplicationDriver:
         """Check that a lease can borrow and return its seat if a new client gets a seat."""
         lease = held.lease
         timeout_s = self.backend.timeout_s
+        # Skip a lease without a server's seat, and a client that is right to refuse plain HTTP.
         if lease.is_local or not lease.valid or self._may_refuse_tls_downgrade(held.handle):
             return
         fresh_result = self._checkout_with_fresh_client(held)
+        # A lease that cannot move is only comparable if the new client used the same cluster.
         can_change_cluster = held.reacquire == "auto" and not lease.is_borrowed
         if fresh_result.cluster and (
             can_change_cluster or fresh_result.cluster == lease.grant.cluster

@@ -171,6 +171,7 @@ class ReconfigurableDeployment:
 
         def resolve(host, port, family=0, type=0, proto=0, flags=0):  # noqa: A002, PLR0917
             name = os.fsdecode(host)
+            # An IP address must be local, and resolves normally. A host name raises ValueError.
             with suppress(ValueError):
                 assert ipaddress.ip_address(name).is_loopback
                 return original_getaddrinfo(host, port, family, type, proto, flags)
@@ -245,13 +246,14 @@ class ReconfigurableDeployment:
         return "user" if rank == "referring" else rank
 
     def _write_ini_files(self, *locations):
-        """Write the current settings of their servers to these INI files, or to all valid ones."""
+        """Rewrite these INI files, or all valid ones, with the settings of the server in each."""
         for location in locations or tuple(self._ini_targets):
             server, uses_site_settings = self._ini_targets[location]
             machine = self.machines[server]
             names = [machine.name, *self._dead_names]
             servername = ",".join(f"{self.backend.port}@{name}" for name in names)
             lines = ["[License]", f"SERVERNAME={servername}"]
+            # Such a file inherits the CA file, access key and proxy from the site's file.
             if uses_site_settings:
                 lines.append("LICENSE_SITE_SETTINGS=yes")
             if machine.authority and not uses_site_settings:
@@ -305,6 +307,7 @@ class ReconfigurableDeployment:
             Feature(name, **{"seats": 50, "borrow_hours": 9} | terms)
             for name, terms in LICENSES[machine.license_name].items()
         ]
+        # The "foreign" server belongs to another publisher.
         publisher = PublisherKey.generate() if server == "foreign" else self.publisher
         (directory / "license.dat").write_text(
             _issue_license(publisher, vendor=machine.vendor, servers=servers, features=features)

@@ -35,6 +35,7 @@ class DialogDriver:
 
     def advance(self):
         """Run the dialog's event loop until it has processed all that is due."""
+        # One step can make the next one due, so run several.
         for _ in range(4):
             if self.lease is None:
                 self.page = self._dialog.advance()

@@ -132,6 +132,7 @@ class RandomScenarioGenerator:
     def rollback_steps(self):
         """Return steps that let the clients see a higher term, and then roll the server back."""
         current = self.server
+        # Restoring a backup raises the term, and so does each restart.
         raise_term = self.rng.choice([[("restore_backup", current)], [("start", current)] * 2])
         calls = [("call", client, "checkout") for client in self.clients]
         return [
@@ -250,12 +251,14 @@ def _remove_needless_steps(steps, fails):
 
 def _iter_simpler_histories(steps):
     """Yield each variant of the history that omits one step, or one option of a client."""
+    # The last step is the final check, so it always stays.
     for index in reversed(range(len(steps) - 1)):
         yield steps[:index] + steps[index + 1 :]
     for client in sorted({step[1] for step in steps if step[0] in {"hold_lease", "call"}}):
         kind, *options = client.split()
         for option in options:
             remaining = [item for item in options if item != option]
+            # Do not drop "keys" (the publisher keys) while another option requires it.
             if "keys" in remaining or not OPTIONS_REQUIRING_KEYS & {*remaining}:
                 simpler_client = " ".join([kind, *remaining])
                 yield [

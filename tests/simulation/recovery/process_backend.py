@@ -138,6 +138,7 @@ class SubprocessServerBackend:
         """Return the usage report of a server."""
         server = self._servers[machine]
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        # Trust the server's CA. Without TLS, the context is unused, so any CA ("a") will do.
         get_authority(machine.authority or "a")[0].configure_trust(context)
         scheme = "https" if machine.authority else "http"
         return httpx.get(
@@ -169,7 +170,7 @@ class SubprocessServerBackend:
         self._listeners.pop(address).__exit__(None, None, None)
 
     def _relay(self, target, connection, greeting=b""):
-        """Relay bytes in both directions. After a network fault drops any, the connection hangs."""
+        """Send ``greeting`` to the client, then relay bytes between it and ``target``."""
         with socket.create_connection(target, WAIT_TIMEOUT_S) as upstream:
             connection.send(greeting)
             for _ in range(MAX_ITERATIONS):
@@ -177,6 +178,7 @@ class SubprocessServerBackend:
                 if not (data := source.recv(65536)):
                     return
                 network_fault = self._site.current_network_fault()
+                # "offline" drops all data, and other faults only responses. Then the client hangs.
                 if network_fault == "offline" or (network_fault and source is upstream):
                     connection.wait_for_disconnect()
                     return

@@ -51,6 +51,7 @@ class SimulatedServerBackend(ClientSimulation):
     waits_for_trials = True
 
     def __init__(self, directory, patch, seed):
+        """Set up one client computer and no servers. Even seeds use a long TTL, odd ones short."""
         self._close_clients = internals.isolate_clients(patch)
         super().__init__(directory / "office", patch, Random(seed), {"seats": 1})
         self.ttl_s = (60.0, 20.0)[seed % 2]
@@ -146,6 +147,7 @@ class SimulatedServerBackend(ClientSimulation):
     def start(self, machine):
         """Start a server."""
         if machine not in self._servers_by_machine:
+            # This directory is a placeholder. The machine's own paths are set below.
             self._servers_by_machine[machine] = SimulatedServer(
                 machine.directory / "unused", ttl_s=self.ttl_s
             )

@@ -188,6 +188,7 @@ class SimulatedCluster:
             cluster="ours",
             master=master.name if master else "",
             quorum=bool(master or self.peers(machine)),
+            # The servers that can block this one: previous servers and standalone members.
             defers_to=[*machine.gate.defers_to, *machine.standalone_tracker.servers],
         )
 
@@ -198,6 +199,7 @@ class SimulatedCluster:
             for server in self.running
             if server.name in machine.history.former and not self.probes_blocked
         ]
+        # Skip the update if there is nobody to probe, and nothing that could block this machine.
         if reachable or machine.gate.defers_to or not machine.may_serve:
             local_status = self.status(machine)
             statuses = [*map(self.status, reachable)]

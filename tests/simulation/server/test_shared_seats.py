@@ -92,6 +92,7 @@ def count_unseated(lines, required_seats):
         outcomes = [1 + min_unseated(index + 1, free_by_line, order_capacity)]
         for number, line in enumerate(lines):
             fits = line.version >= version and (line.is_borrowable or not is_borrowed)
+            # As a number, `is_order` is what a seat takes from the shared limit: 1 or 0.
             if fits and free_by_line[number] and order_capacity >= line.is_order:
                 remaining = (
                     *free_by_line[:number],
@@ -117,6 +118,7 @@ class SharedSeatPoolSimulation:
         self.rng = Random(seed)
         self.dup_groups = dup_groups
         self.serial = 0
+        # For one seed in three, FEATURE lines (orders) have expiry dates.
         self.orders_expire = seed % 3 == 0
         self.lines = [self._make_random_line() for _ in range(self.rng.randint(2, 3))]
         self.master = MultiLicenseDispatcherHarness([*map(str, self.lines)], ttl_s=DAY_S)
@@ -131,12 +133,13 @@ class SharedSeatPoolSimulation:
             self._check_records()
 
     def _make_random_line(self):
-        """Return a random FEATURE (``is_order``) or INCREMENT line with a new serial number."""
+        """Return a random FEATURE or INCREMENT line with a new serial number."""
         rng = self.rng
         self.serial += 1
         version = rng.randint(1, 3)
         seats = rng.randint(1, 3)
         is_borrowable = rng.random() < 0.5
+        # FEATURE lines are orders that overlap, whereas the seats of INCREMENT lines add up.
         is_order = rng.random() < 0.5
         expiry = (
             f"1-jun-{rng.randint(2031, 2034)}" if is_order and self.orders_expire else "permanent"
