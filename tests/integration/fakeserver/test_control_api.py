@@ -107,6 +107,7 @@ def test_api_partitions_and_restores_links(triad: FakeTriad, control: Control) -
 
 
 def test_api_injects_and_clears_triad_wide_faults(triad: FakeTriad, control: Control) -> None:
+    """The "fill" fault takes all seats, and "expire" expires a feature until the reset."""
     triad.wait_until_serving(WAIT_TIMEOUT_S)
     assert call_api(control, "PUT", "/faults/fill", {"feature": "X"})[0] == 200
     assert triad.usage()["features"][0]["in_use"] == 5  # The whole pool.

@@ -199,12 +199,14 @@ def test_event_stream_reports_link_states_and_node_faults(
 
 
 def test_reset_removes_earlier_timeline_entries(control: Control, page: DashboardClient) -> None:
+    """A dashboard opened after a reset must not show a fault from before it."""
     request_control(control, "PUT", "/control/nodes/tertiary/faults/latency", {"latency_s": 0})
     fault_entry = page.wait_for_entry(node="tertiary", name="latency")
     assert fault_entry["kind"] == "fault"
     assert fault_entry["text"] == "latency_s=0 jitter_s=0"
 
     request_control(control, "POST", "/control/reset")
+    # Wait until the time of the last reset is later than the fault.
     page.wait_for(lambda: page.state["since_ms"] > fault_entry["at_ms"])
     with closing(open_event_stream(control)) as response:
         new_page = DashboardClient(response)
@@ -224,8 +226,10 @@ def test_reset_time_is_streamed_even_without_later_events(
     # Move the reset time twice, since the first update may coincide with startup events.
     for _ in range(2):
         previous_reset_ms = page.state["since_ms"]
+        # Imitate a reset 10 s later, without the events of a real one.
         triad._last_reset_s = max(triad._last_reset_s, now_s()) + 10
         page.wait_for(
+            # Require a change of more than 1 s, to rule out clock jitter.
             partial(
                 lambda previous_ms: page.state["since_ms"] > previous_ms + 1000, previous_reset_ms
             )

@@ -145,13 +145,13 @@ def test_node_responds_503_when_long_polls_use_all_descriptors() -> None:
 
         assert status == 503
         assert body["role"] == "secondary"
-        assert body["code"] == -106
+        assert body["code"] == -106  # Overloaded.
         assert retry_after == "1"
 
         # Once there is a master again, the long polls get their responses.
         limit_descriptors(node, 1024)
         triad.primary.restart()
         triad.wait_until_serving(WAIT_TIMEOUT_S)
-        # The last one may have been refused.
+        # 421 means "not the master". The last long poll may have been refused.
         assert {sock.recv(12) for sock in long_polls[:-1]} <= {b"HTTP/1.1 200", b"HTTP/1.1 421"}
         assert node.last_words == ""  # No error output.

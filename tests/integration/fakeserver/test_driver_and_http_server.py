@@ -237,7 +237,11 @@ def test_node_results_are_sent_as_http_responses_on_one_connection(tmp_path: Pat
 
 
 def test_record_is_written_to_disk_before_response_is_sent(tmp_path: Path) -> None:
-    """Each request appends a record for X, and returns the log as it was before the append."""
+    """Once a client has its response, the request's record must already be in the log file.
+
+    Each request appends a record for X, and returns the log as it was before that append. So the
+    second response must show the first request's record.
+    """
 
     def append_record_and_return_log(event: Event) -> Iterable[Effect] | None:
         """Script the node to append a record per usage request, and respond with the earlier log.
@@ -289,12 +293,14 @@ def test_only_master_logs_timestamp_after_each_idle_hour(
     async def log_once_then_idle_two_hours() -> None:
         """Write one log line, then advance the log's clock by an hour twice while the node runs."""
         nonlocal hours
+        # The clock starts on 2026-01-01 at noon UTC.
         log_writer = NodeLogWriter(tmp_path, wall_s=lambda: 1_767_268_800.0 + 3600 * hours)
         log_writer.debug("OUT")
         async with serve_node(tmp_path, report_node_state, log_writer=log_writer) as (_, driver, _):
             # From now on the timer fires at each turn of the loop.
             driver.restart_timer()
             for hours in (1, 2):  # noqa: B007 - the log writer's clock reads it
+                # Let the timer buffer a TIMESTAMP line, which the next event flushes.
                 for _ in range(3):
                     await asyncio.sleep(0)
                 driver.handle(Tick())
@@ -411,12 +417,14 @@ def test_due_timer_runs_before_queued_client_requests(tmp_path: Path) -> None:
 
     async def main() -> None:
         async with serve_node(tmp_path) as (node, driver, _):
+            # Queue two requests, and then make the timer due.
             for _ in range(2):
                 driver.submit(ClientCall(request=Status()), lambda _: None)
             node.wake_at = now_s()
             node.events.clear()
             await asyncio.sleep(0)
 
+            # The requests follow the tick, batched into one event.
             assert [type(event) for event in node.events][:2] == [Tick, ClientCalls]
 
     asyncio.run(main())
@@ -495,6 +503,7 @@ def test_node_is_notified_when_long_poll_client_disconnects(tmp_path: Path) -> N
                 client.send("GET", "/v1/usage", headers="prefer: wait=30\r\nafter-term: 4\r\n")
                 call = await node.wait_for_event(ClientCall)
                 assert isinstance(call, ClientCall)
+                # The node gets the values of the Prefer and After-Term headers.
                 assert call.park_s == 30.0
                 assert call.after_term == 4
             assert await node.wait_for_event(ClientGone) == ClientGone(token=call.token)
@@ -534,7 +543,11 @@ H11_ONLY_HEADER = "te: trailers\r\n"  # forces the h11 parser
 def test_pipelined_requests_get_ordered_responses_with_backpressure(
     tmp_path: Path, headers: str
 ) -> None:
-    """The script withholds the usage response until another client sends a renewal."""
+    """Requests behind a pending one must wait, without being buffered indefinitely.
+
+    The node withholds the usage response until another client sends a renewal. ``headers`` selects
+    the fast-path or the h11 parser.
+    """
     pending_tokens: list[int] = []
 
     def script(event: Event) -> Iterable[Effect] | None:

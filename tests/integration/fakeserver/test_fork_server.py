@@ -84,7 +84,7 @@ def test_nodes_share_no_socket_or_pipe_with_fork_server() -> None:
             link.readlink() for link in Path(f"/proc/{current_fork_server().pid}/fd").iterdir()
         }
         for node in triad.nodes:
-            assert os.getsid(node.pid or 0) == node.pid
+            assert os.getsid(node.pid or 0) == node.pid  # It leads its own session.
 
             node_files = {link.readlink() for link in Path(f"/proc/{node.pid}/fd").iterdir()}
             assert not {
@@ -153,9 +153,10 @@ print(server_pid, flush=True)
 @pytest.mark.parametrize("exit_mode", ["killed", "by itself"])
 @pytest.mark.usefixtures("child_tmpdir")
 def test_fork_server_exits_with_owner_despite_surviving_forked_child(exit_mode: str) -> None:
-    """The program checks that a forked child starts a separate fork server.
+    """A forked child inherits the owner's descriptors, but must not keep its fork server alive.
 
-    It then forks a child that outlives it, prints its fork server's PID, and exits or is killed.
+    The program forks a child that outlives it, prints its fork server's PID, and exits or is
+    killed. Before that, it checks that a forked child starts a separate fork server.
     """
     with subprocess.Popen(
         [sys.executable, "-c", FORKING_PROGRAM, exit_mode],
@@ -167,7 +168,7 @@ def test_fork_server_exits_with_owner_despite_surviving_forked_child(exit_mode: 
         assert parent.stdout is not None
         server_pid = int(parent.stdout.readline())
         wait_until(lambda: not is_alive(server_pid), "the fork server ends")
-        parent.stdin.close()
+        parent.stdin.close()  # Lets the surviving child exit.
 
 
 @pytest.mark.skipif(
@@ -264,6 +265,7 @@ def test_node_starts_as_direct_child_without_working_fork_server(tmp_path: Path)
             node.wait_ready()
             assert parent_pid(node.pid) == os.getpid()
 
+            # Suspending and resuming must work without the fork server too.
             node.pause()
             node.resume()
         finally:
@@ -402,7 +404,10 @@ print(parent_pids == {{server_pid}}, code, flush=True)
     ],
 )
 def test_fork_server_works_despite_unusual_owner_process_state(setup_code: str) -> None:
-    """The program runs ``setup_code``, starts a triad, and sends SIGTERM to one node."""
+    """Nodes must fork and exit cleanly whatever signal, path or descriptor state the owner has.
+
+    The program sets that state with ``setup_code``, starts a triad, and sends SIGTERM to one node.
+    """
     program = UNUSUAL_OWNER_PROGRAM.format(setup_code=setup_code)
     result = subprocess.run(
         [sys.executable, "-W", "error", "-c", program],
@@ -424,7 +429,8 @@ def test_command_to_dead_node_does_not_raise_broken_pipe() -> None:
         assert pid is not None
         os.kill(pid, signal.SIGKILL)
         wait_until(lambda: not is_alive(pid), "the node ends")
-        process.send("settle", limit_s=1)
+        process.send("settle", limit_s=1)  # An arbitrary command, which must not raise.
+        # The node can still be cleaned up and restarted.
         triad.primary.kill()
         triad.primary.restart()
         triad.wait_until_serving(WAIT_TIMEOUT_S)

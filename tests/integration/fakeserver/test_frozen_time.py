@@ -83,9 +83,14 @@ def test_windows_monotonic_clock_is_not_affected_by_freezegun(monkeypatch, is_fr
 @pytest.mark.real
 @pytest.mark.parametrize("freezer", ["freezegun", "time-machine"])
 def test_application_suite_passes_with_time_freezing_library(freezer, tmp_path):
+    """Leases, failovers and timeouts must work in an application's tests that freeze time.
+
+    Those tests are in frozen_suite.py, and run in a subprocess with the library ``freezer``.
+    """
     for module in ("freezegun", "time_machine"):
         pytest.importorskip(module)  # Wine's environment has neither
     shutil.copy(Path(__file__).with_name("frozen_suite.py"), tmp_path / "test_application.py")
+    # Keep the client's state in tmp_path, on Linux and on Windows.
     state_environment = dict.fromkeys(
         ["XDG_STATE_HOME", "WIN_PD_OVERRIDE_LOCAL_APPDATA"], str(tmp_path)
     )

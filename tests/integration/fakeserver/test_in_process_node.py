@@ -196,6 +196,7 @@ def test_accepted_connections_disable_nagle_algorithm() -> None:
     """Without TCP_NODELAY, Nagle's algorithm would delay messages between nodes by 40 ms."""
 
     async def is_nagle_enabled() -> bool:
+        """Connect to a local listener, and return whether the accepted socket has Nagle on."""
         nagle_enabled: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
 
         async def on_connection(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -102,9 +102,10 @@ def test_frozen_application_can_run_nodes_in_process(monkeypatch: pytest.MonkeyP
 
 @pytest.mark.long
 def test_application_named_python_does_not_start_itself_endlessly(tmp_path: Path) -> None:
-    """The stub ignores its arguments and starts a FakeTriad, which runs the stub again.
+    """An application that embeds Python may be ``sys.executable``, which is used to start nodes.
 
-    An environment variable marks these child processes, and stops the recursion.
+    The stub imitates one: it ignores its arguments and starts a FakeTriad, which runs the stub
+    again. An environment variable marks these child processes, and stops the recursion.
     """
     executable, log = write_stub_executable(tmp_path, "python3")
     result = subprocess.run(

@@ -534,7 +534,11 @@ class ManualClockLoop(asyncio.SelectorEventLoop):
 def test_tls_handshake_has_timeout_separate_from_request_timeout(
     handshake_s: float, response_s: float, *, expects_response: bool
 ) -> None:
-    """With only the short request timeout, a busy triad would restart handshakes forever."""
+    """With only the short request timeout, a busy triad would restart handshakes forever.
+
+    The peer advances a fake clock by ``handshake_s`` during the handshake, and by ``response_s``
+    before responding. Only the handshake may exceed the request timeout, up to its own limit.
+    """
     loop = ManualClockLoop()
     authority = trustme.CA()
     client_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -557,7 +561,7 @@ def test_tls_handshake_has_timeout_separate_from_request_timeout(
 
     async def main() -> None:
         """Send one message to a slow TLS peer, and check whether it responds before the timeout."""
-        server_context.sni_callback = delay_handshake
+        server_context.sni_callback = delay_handshake  # Called during the handshake.
         peer = ScriptedPeer(delay_response)
         async with await asyncio.start_server(
             peer.serve, "127.0.0.1", 0, ssl=server_context
@@ -568,7 +572,7 @@ def test_tls_handshake_has_timeout_separate_from_request_timeout(
             link.send(b"1")
             await link.wait_idle()
             link.client.close()
-        assert link.responses.qsize() == expects_response
+        assert link.responses.qsize() == expects_response  # One response if True, else none.
 
     with asyncio.Runner(loop_factory=lambda: loop) as runner:
         runner.run(main())

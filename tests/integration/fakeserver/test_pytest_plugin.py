@@ -415,9 +415,10 @@ def test_without_triad():
 def test_triad_fixture_hides_shell_settings_but_keeps_conftest_settings(
     tmp_path, options, conftest_plugins
 ):
-    """The shell's PALCLIENT_* variables point at another server.
+    """The shell's PALCLIENT_* variables must not send a test to another server.
 
-    One inner test must still reach its triad. The other has no triad, and must see them.
+    One inner test must reach its triad, and still see the proxy setting from conftest.py. The other
+    has no triad, and must see the shell's variables.
     """
     (tmp_path / "conftest.py").write_text(
         f"import os\nos.environ['PALCLIENT_PROXY'] = 'system'\npytest_plugins = {conftest_plugins}"

@@ -58,8 +58,8 @@ def run_triad(directory, host_numbers, port, state_mode):
 def test_borrowed_seats_and_cluster_id_survive_server_replacement(tmp_path, state_mode):
     """Three seats are borrowed, and then two of the servers move to new hosts, one at a time.
 
-    ``state_mode`` selects how nodes find their saved state. "as released" imitates an older
-    version's.
+    ``state_mode`` selects how nodes find their saved state: in an explicit directory ("folder"), by
+    cluster ID ("id"), or in the default location. "as released" uses an earlier release's format.
     """
     (port,) = free_ports(1)
     borrow_body = {

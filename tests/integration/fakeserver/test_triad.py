@@ -340,10 +340,10 @@ def test_stopping_node_is_always_reported_as_standby_or_down(in_process: bool) -
 
 @pytest.mark.parametrize("in_process", [False, True])
 def test_query_to_starting_node_returns_none_until_it_is_ready(in_process: bool) -> None:  # noqa: FBT001
-    """Otherwise a query could consume the node's ready message from the control pipe.
+    """A query must not mistake a starting node's ready message for its response.
 
-    ``inside`` queries a node directly. ``looking_inside`` does too, but defers reading the
-    response.
+    Both arrive on the control pipe. ``inside`` queries a node directly. ``looking_inside`` does
+    too, but returns a function that reads the response later.
     """
     with FakeTriad(in_process=in_process, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         primary = triad.primary
@@ -533,7 +533,7 @@ def test_nodes_outlive_starting_thread_and_exit_on_close() -> None:
         assert triad.wait_for_master(REQUEST_TIMEOUT_S) is triad.primary
 
         pids = [node.pid for node in triad.nodes]
-        triad.secondary.pause()
+        triad.secondary.pause()  # Even a frozen node must exit on close.
     finally:
         triad.close()
 

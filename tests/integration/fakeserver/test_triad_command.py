@@ -204,6 +204,7 @@ def test_reread_command_applies_changed_options_file(tmp_path: Path) -> None:
         }
 
         def checkout_as_ann() -> int:
+            """Request a seat as ann, waiting up to 10 s for a master; return the HTTP status."""
             connection = http.client.HTTPConnection("127.0.0.1", int(port), timeout=WAIT_TIMEOUT_S)
             connection.request(
                 "PUT",

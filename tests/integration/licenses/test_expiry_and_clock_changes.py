@@ -181,6 +181,10 @@ def test_extension_installed_during_trial_adds_its_full_duration(computer, is_sh
     "keys_before, keys_after", [("old", "old new"), ("old new", "new"), ("old", "new")]
 )
 def test_publisher_key_rotation_does_not_restart_trial(computer, keys_before, keys_after):
+    """An update brings the same trial signed with a new key, which must not grant more days.
+
+    ``keys_before`` and ``keys_after`` name the keys that the application trusts in each release.
+    """
     new_key = PublisherKey.generate()
     public_keys = {"old": computer.publisher_key.public, "new": new_key.public}
     computer.trusted_keys = [public_keys[name] for name in keys_before.split()]
@@ -196,14 +200,14 @@ def test_publisher_key_rotation_does_not_restart_trial(computer, keys_before, ke
 
 def test_vendors_with_same_feature_name_have_separate_trials(computer):
     computer.write_license(trial_days=30)
-    computer.checkout_at("2090-01-10")
+    computer.checkout_at("2090-01-10")  # Starts the first vendor's trial.
     other_key = PublisherKey.generate()
     computer.trusted_keys = [other_key.public]
     trial = [Feature("CAM", trial_days=30)]
     computer.license_path.write_text(
         issue_on(ISSUE_DATE, other_key, vendor="zenith", features=trial)
     )
-    # The first vendor's trial has expired, but this one runs for a full 30 days.
+    # The first vendor's trial has expired, but this one expires a full 30 days from now.
     assert computer.checkout_at("2090-03-01 12:00") == "2090-03-31"
 
 

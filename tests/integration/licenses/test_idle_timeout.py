@@ -74,6 +74,7 @@ def test_idle_lease_queues_for_seat_when_user_becomes_active(idle_timeout_server
 
 @pytest.mark.real
 def test_queued_lease_leaves_queue_when_user_goes_idle_again(idle_timeout_server):
+    """An idle user must not keep a place in the queue, ahead of users who need the seat."""
     server = idle_timeout_server
     with checkout("CAM", servers=server.servername) as lease:
         lease.touch()  # The first activity starts the idle timer.

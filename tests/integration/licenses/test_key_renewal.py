@@ -451,8 +451,11 @@ def test_renewal_for_another_computer_does_not_replace_license_line(harness):
 
 
 def test_renewals_do_not_accumulate_package_lines(harness):
+    """Each renewal repeats the PACKAGE line (a feature bundle), which must replace the old one."""
+
     def issue_with_package():
         line = f"FEATURE F test 1.0 {days_from_today(30):%d-%b-%Y} uncounted HOSTID={computer_id()}"
+        # The empty header means no SERVER or VENDOR lines.
         return make_signed_license(
             harness.local_license.key._pair, "", 'PACKAGE P test 1.0 COMPONENTS="A B"', line
         )
@@ -555,6 +558,7 @@ def test_failed_renewal_keeps_license_stores_outcome_and_retries_next_day(
     harness.activate_key()
     original_content = harness.local_license.path.read_bytes()
     working_handler = harness.shop_handler
+    # The shop raises, issues a license for another computer, or returns something else.
     if isinstance(response, Exception):
         harness.fail_shop_requests(response)
     elif response == "0200DEADBEEF":  # another computer's ID
@@ -563,6 +567,7 @@ def test_failed_renewal_keeps_license_stores_outcome_and_retries_next_day(
         harness.shop_handler = lambda: response
 
     harness.advance_days(1)
+    # The first start attempts the renewal. The second, on the same day, must not retry.
     harness.run_app()
     service, lease = harness.start_app()
     harness.wait_for_renewals()
@@ -692,6 +697,7 @@ def test_concurrent_starts_share_one_renewal_request_and_its_result(harness, mon
 
     leases = [harness.start_app()[1] for _ in range(3)]
     harness.wait_for_renewals()
+    # Run the renewal timers again, long before the next daily request is due.
     harness.advance_days(0.01)
     assert len(harness.shop_requests) == 1
     _, new_expiry = harness.installed_lines()[0]
@@ -723,9 +729,11 @@ def test_renewal_timer_does_not_prevent_garbage_collection_of_lease(harness):
     lease_ref = weakref.ref(lease)
     harness.wait_for_renewals()
 
+    # A lease that is collected without a check-in emits a warning.
     with pytest.warns(ResourceWarning):  # noqa: PT031
         del lease
         gc.collect()
+    # When the next renewal is due, the timer must stop instead of contacting the shop.
     harness.advance_days(1)
     assert lease_ref() is None
     assert harness.shop_requests == []
@@ -794,6 +802,7 @@ def test_pending_renewal_neither_delays_startup_nor_triggers_reminder(harness):
 
 
 def test_reminder_becomes_due_when_renewal_does_not_extend_license(harness):
+    """An expiry reminder is postponed only while a pending renewal may make it unnecessary."""
     unchanged_license = harness.issue(expires=days_from_today(30))
     harness.shop_handler = lambda: unchanged_license
     harness.activate_key()
@@ -863,6 +872,7 @@ def test_deactivation_deletes_license_and_lease_falls_back_to_next_source(
         actual_source = "trial"
     else:
         actual_source = "server"
+    # The "link" case expects the same result as "none".
     assert actual_source == source.replace("link", "none")
     assert lease.is_local == (source != "server")
 

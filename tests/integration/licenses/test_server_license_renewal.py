@@ -50,6 +50,10 @@ def test_refresh_picks_up_new_expiry_date_and_keeps_it_during_outage(server):
 def test_window_offers_borrowing_beyond_old_expiry_date_after_renewal(
     server, open_dialog, is_borrowed
 ):
+    """The license dialog of a running lease must use the server's renewed license.
+
+    The old license has 2 days left. After the renewal, the seat can be borrowed for longer.
+    """
     old_expiry = load_server_license(server, days=2)
     lease = checkout("F", servers=server.servername)
     if is_borrowed:

@@ -437,6 +437,8 @@ def test_refresh_moves_lease_to_newly_saved_server(
 def test_shared_seat_stays_shared_after_moving_from_trial_to_server(
     local_license, one_seat_server, monkeypatch
 ):
+    """Nested ``seat()`` calls share one lease, both before and after it moves to a server."""
+    # Make an idle renewal thread exit, and an unused seat be released, almost immediately.
     monkeypatch.setattr(renewal, "IDLE_TIMEOUT_S", 0.05)
     monkeypatch.setattr(shared_lease, "LINGER_S", 0.05)
     local_license.write_trial("CAM", shipped=True)

@@ -34,6 +34,10 @@ def test_check_and_reread_fail_if_discovered_server_key_is_deleted(server, run_c
 
 @pytest.mark.parametrize("mistake", ["txt", "capitals", "empty", "link"])
 def test_check_warns_of_misnamed_empty_or_dangling_options_file(server, run_command, mistake):
+    """An options file that has no effect would silently leave the server without access rules.
+
+    Its name has an extra ".txt" or is in capitals, or the file is empty or a dangling link.
+    """
     path = server.options_file
     if mistake == "link":
         if os.name == "nt":

@@ -33,8 +33,10 @@ def test_overview_shows_server_state_holders_queue_and_licenses(server):
     # The columns are user, host, version, seats, age and state.
     assert re.search(r"bob pc7 1.0 1 2 h \d min held .* dee pc7 .* queued, position 1", page)
     assert re.search(r"cy laptop 1.0 2 2 h \d min borrowed until", page)
+    # G is listed with its expiry date, which is near enough to cause a warning.
     assert f"G 1.0 7 {expiry:%Y-%m-%d}" in page
     assert "Install a new one, and run palserver reread." in page
+    # Unlike a browser, an API client gets an error instead of the page.
     assert server.request("GET", "/").problem == "bad-request", "programs get no page"
 
 
@@ -131,12 +133,14 @@ def test_holder_list_supports_search_and_pagination(server):
 
     # The two features split a page of 100 rows: 50 for CAM, and CAD's only holder.
     assert len(listed_users()) == 51
+    # All terms must match, regardless of case. Users with odd numbers are on pc1.
     assert listed_users(q="USER12 @pc1") == [f"user12{n}" for n in range(1, 10, 2)]
 
     # A state such as "held" matches only as a whole word.
     assert listed_users(q="el") == []
     assert listed_users(q="held cad") == ["Zoë"]
     assert listed_users(q="ZOË") == listed_users(q="cad") == ["Zoë"]
+    # A single feature gets 100 rows per page. ``skip`` is the offset, and may be malformed.
     assert listed_users(feature="CAM") + listed_users(feature="CAM", skip=100) == [
         f"user{n:03}" for n in range(130)
     ]

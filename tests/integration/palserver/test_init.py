@@ -98,7 +98,7 @@ def test_init_works_without_network_adapter_or_local_name(tmp_path, monkeypatch,
     A ``--name`` that is not a local address may belong to a router that forwards the port, so
     ``init`` suggests listening on all addresses.
     """
-    monkeypatch.setattr(init, "machine_ids", tuple)
+    monkeypatch.setattr(init, "machine_ids", tuple)  # Returns no IDs.
     monkeypatch.setattr(init, "resolve_local_addresses", lambda _: [])
     assert main(["init", str(tmp_path), "--name", "lic1"]) == 0
     hostid = Server.from_request(tmp_path / "request.json").hostid
@@ -135,8 +135,9 @@ def test_host_name_on_loopback_defaults_to_listening_on_all_addresses(
 ):
     """Debian maps a machine's name to 127.0.1.1, which no client can reach.
 
-    The server then listens on 0.0.0.0 instead, unless ``flags`` sets --server-key or --listen, as
-    setups from release 0.2 do. In each case, the licensed host ``name`` resolves to ``address``.
+    If the licensed host ``name`` resolves to such an ``address``, the server listens on 0.0.0.0.
+    A real address or an explicit loopback name keeps the default. Setups from release 0.2, which
+    have --server-key or --listen in ``flags``, are left unchanged too.
     """
     monkeypatch.setattr(machine, "resolve_local_addresses", lambda _: [address])
     monkeypatch.setattr(init, "resolve_local_addresses", lambda _: [address])

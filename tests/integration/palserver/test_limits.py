@@ -36,10 +36,12 @@ def test_request_timeout_closes_slow_connections_but_not_keep_alive_ones(server)
         slow_body.sendall(b"POST /v1/renewals HTTP/1.1\r\ncontent-length: 60000\r\n\r\n")
         assert server.checkout().status == 201
 
+        # Each poll trickles in one more byte. Unlike "and", "&" polls all three connections.
         wait_until(
             lambda: is_closed(slow_headers, b"x") & is_closed(slow_body, b" ") & is_closed(silent),
             "the slow connections are closed",
         )
+        # Poll repeatedly, because the unread response comes before any end of file.
         assert not any(is_closed(keep_alive) for _ in range(3))
 
 

@@ -28,6 +28,7 @@ def run_guide_commands(keyword, server, **replacements):
     """Run the maintenance guide's shell block that contains ``keyword``, and return its stdout.
 
     System paths and the service account are replaced with those of the test server.
+    ``replacements`` maps any other words in the script to their substitutes.
     """
     code_blocks = blocks(ROOT / "docs/howto/server-maintenance.md")
     script = next(

@@ -22,9 +22,9 @@ from tests.support.processes.servers import HOST, ServerProcess
 
 
 def run_prober(port, *, features=("F",), has_tls=False):
-    """Probe the server at ``port`` under the name "old", and return the prober with its results.
+    """Check whether a missing triad member, named "old", is serving on its own at ``port``.
 
-    If ``port`` is None, the default ports are searched.
+    Returns the prober, which holds the results. A ``port`` of None searches the default ports.
     """
     prober = missing_servers.MissingServerProber()
     prober.server_lines = {"old": ServerLine(host=HOST, hostid="ANY", port=port)}

@@ -43,7 +43,9 @@ def start_overloaded(server, *flags):
         "clock.elapsed_s = lambda now=real_elapsed_s(): now"
     )
     checkout_id = server.checkout(feature="X").body["id"]
+    # The request is queued (202), or granted (201) if the pool is large enough.
     assert server.checkout(QUEUED_ID, feature="X", count=3, queue=True).status in {201, 202}
+    # Make the scheduler reject requests immediately, instead of admitting or queuing them.
     server.exec_python(
         "from palserver.web import fair_queue, scheduler; scheduler.REJECTION_DELAY_S = 0;"
         "fair_queue.MAX_WAIT_S = -1; fair_queue.FairQueue.try_admit = lambda *_: False"
@@ -212,7 +214,10 @@ def test_handshake_flood_from_one_address_does_not_block_other_clients(server, t
 
 
 def test_silent_connection_does_not_use_up_tls_handshake_capacity(server, tmp_path):
-    """If idle connections were admitted in advance, their handshakes could all start together."""
+    """A connection gets a handshake slot only once it sends data.
+
+    If idle connections were admitted in advance, their handshakes could all start together.
+    """
     credentials = sites.SiteCredentials(tmp_path, has_tls=True)
     credentials.write_license([server], server.vendor)
     server.start(*credentials.flags, clock_offset_s=0)
@@ -225,6 +230,7 @@ def test_silent_connection_does_not_use_up_tls_handshake_capacity(server, tmp_pa
         "turns = iter([True]); scheduler.RequestScheduler.wait_for_handshake ="
         " lambda *_: asyncio.sleep(0, next(turns, False))"
     )
+    # The first connection stays silent, so the second must get the only slot.
     with server.connect(), load.connect(server.port, credentials.client_tls) as connection:
         response, _ = send_request(connection, STATUS_REQUEST)
     assert response.status == 200

@@ -128,6 +128,7 @@ def test_report_overwrites_only_earlier_reports(server, tmp_path):
     key_file = tmp_path / "server.pem"
     report_file = tmp_path / "report"
     key_file.write_text("a key")
+    # The first pass creates the report. The others overwrite a CSV, and then an HTML report.
     for output_format in ("--csv", "--html", "--csv"):
         assert server.run_command("report", output_format, report_file).returncode == 0
         result = server.run_command("report", output_format, key_file)

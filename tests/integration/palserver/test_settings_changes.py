@@ -191,11 +191,13 @@ def test_reread_rejects_settings_file_if_server_was_started_without_one(server, 
 
 @needs_root
 def test_check_reads_files_with_permissions_of_running_server(server, run_cli, tmp_path):
+    """``check`` runs as root here, but must detect files that the server's account cannot read."""
     state_flags = ["--state-dir", server.state_dir]
     server.start(clock_offset_s=0)
     # Make the server finish its imports before it drops root privileges.
     assert run_cli("check", *state_flags).exit_code == 0
 
+    # The server becomes "nobody", and only root can read the options file.
     server.exec_python(f"os.setresuid({NOBODY}, {NOBODY}, 0)")
     options_file = write_config_file(
         server, server.options_file.name, "EXCLUDE F USER bob\n", 0o600

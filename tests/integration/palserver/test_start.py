@@ -36,6 +36,7 @@ def write_signed_license(server):
     )
     server.license_file.unlink()
     assert cli.main(["license", "keygen", server_key_file]) == 0
+    # License three seats of F for this server. --key creates the publisher's key file.
     flags = f"--servers {server.servername} --hostids ANY --feature F=3 --server-keys".split()
     server_public_key = read_key(server_key_file).public.hex()
     assert (
@@ -281,11 +282,13 @@ def test_reread_prefers_running_service_over_stale_user_state_dir(
     """The administrator tried a server by hand and killed it, before starting the service."""
     with ServerProcess(tmp_path / "trial") as manual_server:
         manual_server.start()
+    # Make these the user's and the service's default state directories.
     monkeypatch.setattr(directory, "find_state_directory", lambda _: manual_server.state_dir)
     monkeypatch.setattr(directory, "SERVICE_STATE_DIR", server.state_dir)
     server.start()
     assert server_cli.main(["reread"]) == 0
     assert str(server.license_file) in capsys.readouterr().out
+    # The reread found the service, although the stale directory is still the default.
     assert directory.default_state_dir() == manual_server.state_dir
 
 

@@ -91,6 +91,7 @@ def test_lease_survives_server_restart(server, monkeypatch):
         original_grant = lease.grant
         server.kill()
         server.start()
+        # A restart raises the term. An unchanged sequence number shows that the grant is the same.
         wait_until(lambda: lease.term > original_grant.term, "a renewal")
         assert lease.valid is True
         assert lease.grant.seq == original_grant.seq
@@ -164,7 +165,7 @@ def test_corrupt_seat_database_prevents_start_until_deleted(server, corruption):
     The second start must fail too, because service managers restart automatically.
     """
     server.start().checkout(for_s=3600)
-    server.run_command("report")
+    server.run_command("report")  # Flushes the usage history to disk.
     server.kill()
     CORRUPTIONS[corruption](server.state_dir / "seats.db")
     for _ in range(2):

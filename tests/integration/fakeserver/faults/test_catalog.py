@@ -105,6 +105,7 @@ def test_alias_and_canonical_name_refer_to_same_fault(alias: str, name: str) -> 
 @pytest.mark.parametrize("name", sorted(FAULTS))
 def test_every_fault_has_module_test_file_and_docs_entry(name: str) -> None:
     fault_class = FAULTS[name]
+    # ``name`` may be an alias. The default of the class's name field is the canonical one.
     canonical_name = str(
         next(setting.default for setting in fields(fault_class) if setting.name == "name")
     )
@@ -115,6 +116,7 @@ def test_every_fault_has_module_test_file_and_docs_entry(name: str) -> None:
     assert fault_class.__module__ == module, f"Move the fault to {module}."
     assert FAULTS[canonical_name] is fault_class, f"Register it as {canonical_name} in FAULTS."
     assert test_file.exists(), f"Test the fault in {test_file}."
+    # Partitions are documented with the triad's methods, in fake-triad.md.
     assert name == "partition" or docs_row, "Add the fault to docs/reference/fault-injection.md."
 
 
@@ -154,6 +156,7 @@ def test_custom_fault_can_be_injected_and_healed(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setitem(FAULTS, "moved", MovedServerFault)
     with FakeTriad(features={"X": 1}, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
+        # The setting ``to`` is mandatory.
         with pytest.raises(ValueError, match="moved requires to"):
             triad.primary.play("moved")
 

@@ -23,6 +23,7 @@ pytestmark = pytest.mark.real
 def test_drop_syn_makes_new_and_open_connections_time_out(triad: FakeTriad) -> None:
     with connect(triad.primary) as open_connection:
         triad.primary.drop_syn()
+        # The fault fills the listen backlog, which must still be full on a second attempt.
         for _ in range(2):
             with pytest.raises(TimeoutError):
                 connect(triad.primary, timeout=SHORT_TIMEOUT_S)

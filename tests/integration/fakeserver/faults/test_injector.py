@@ -42,7 +42,7 @@ def test_clients_only_fault_does_not_affect_open_peer_connection(
         triad.tertiary.play(fault_name, clients_only=True)
 
         assert exchange(peer, peer_request)[:12] == peer_response[:12] == b"HTTP/1.1 403"
-        # Each of these faults shortens what the client receives at first.
+        # The fault garbles, truncates or trickles the response, so two reads return less of it.
         assert len(exchange(client, STATUS_REQUEST)) < len(client_response)
 
 

@@ -19,6 +19,6 @@ def test_wrong_version_rejects_status_and_checkout_until_healed(triad: FakeTriad
     ):
         assert status == 400
         assert problem["type"] == "urn:palclient:problem:unsupported-version"
-        assert problem["code"] == -83
+        assert problem["code"] == -83  # The FLEXnet error number for a version mismatch.
     triad.heal()
     assert responds_to_status(triad.primary)
