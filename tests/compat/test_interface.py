@@ -177,6 +177,7 @@ def test_command_line_flags_are_backward_compatible(commit):
         usage for usage in old["accepts"] if not {usage, f"{usage.split('=')[0]}=*"} & accepted
     ]
     assert not missing, "\n".join(missing)
+    # Entries have the form "command: --flag". Only new commands may add required flags.
     required = {name for name in new["requires"] if name.split(":")[0] in old["accepts"]}
     assert required <= set(old["requires"])
 

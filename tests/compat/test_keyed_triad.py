@@ -66,6 +66,7 @@ def test_old_and_new_etcd_members_accept_each_others_certificates(fixture_dir, t
     old, _, new = triad.nodes
     old.environment["PYTHONPATH"] = str(release_source(fixture_dir.parent.name).directory)
     old.environment["PYTHONSAFEPATH"] = "1"
+    # Fill in the stored unit's placeholders for the directory and the etcd program.
     unit = (
         (fixture_dir / "lic3/palserver.service").read_text().replace("/FOLDER", str(new.directory))
     )
@@ -73,6 +74,7 @@ def test_old_and_new_etcd_members_accept_each_others_certificates(fixture_dir, t
     triad.start(old, new)
     assert old.status()["software"] != new.status()["software"]
     grant = triad.checkout().body
+    # Each member accepts the other's certificate. The new one also accepts the stored certificate.
     assert can_query_etcd(triad, old, new.state_dir / "etcd")
     assert can_query_etcd(triad, new, old.state_dir / "etcd")
     assert can_query_etcd(triad, new, fixture_dir / "lic3")

@@ -66,6 +66,8 @@ def test_file_change_accepts_legacy_hunk_argument(tmp_path):
     (tmp_path / "a.ini").write_text("[License]\nSERVERNAME=1@old\n")
     (change,) = plan_redirect(tmp_path, to="1@new").changes
     assert replace(change, diff="", hunk=change.hunk) == change
+    # Try an empty text, and diffs without and with a file header. Changing an unrelated field
+    # (line) makes a copy.
     for text in ("", "@@ -2 +2 @@\n", "--- other\n+++ other\n-a\n"):
         with_hunk = replace(change, hunk=text)
         assert pickle.loads(pickle.dumps(replace(with_hunk, line=3))).hunk == text  # noqa: S301

@@ -83,7 +83,11 @@ def test_client_and_fake_triad_of_different_versions_interoperate(
     ],
 )
 def test_client_and_palserver_of_different_versions_interoperate(commit, old_side, tmp_path):
-    """The application's lease must survive a restart. The release creates the license and keys."""
+    """A lease survives a server restart when either client or server is an earlier release.
+
+    The release creates the license and keys. ``programs/application.py`` finds the server in t.ini,
+    and exits with 0 only if it keeps its lease.
+    """
     old = release_source(commit)
     keys = []
     flags = ["--ttl", "20"]
@@ -143,6 +147,7 @@ def test_released_client_verifies_seats_from_several_license_files(commit, tmp_p
                 make_signed_license(key, header, line.format(server.vendor))
             )
         server.start("--license", tmp_path, "--server-key", tmp_path / "own.pem")
+        # The release checks out five seats, verifies the signatures, and prints the count.
         output = release_source(commit).run(
             "signed_seats", server.servername, publisher_key.public.hex(), 5
         )
@@ -187,6 +192,7 @@ def test_released_client_keeps_seats_when_renewal_license_starts(commit, tmp_pat
                 # valid.
                 application.stdin.write("\n")
                 assert application.stdout.readline() == f"{expires} True\n"
+                # Only the application's first lease and a seat that it borrowed remain.
                 wait_until(lambda: server.pool()["in_use"] == 2, "the new seat is checked in")
 
 

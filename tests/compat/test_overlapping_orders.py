@@ -135,13 +135,14 @@ def test_mixed_triad_warns_of_differing_files_only_between_new_servers(tmp_path)
     """Servers compare digests of their licenses, and warn if they differ.
 
     Two current servers and one of release 0.3.0 get the same overlapping license files (orders).
-    That release ignores some of them, which must not count as a difference.
+    Release 0.3.0 serves only some of those orders, which must not trigger the warning.
     """
     with versioned_triad(tmp_path, CURRENT_SOURCE) as triad:
         first, second, old = triad.nodes
         install_version(release_source("3c9e8fe3"), old)
 
-        # Replace each server's license file with a directory of identical orders.
+        # Replace each server's license file with a directory of identical orders, which reuse its
+        # SERVER and VENDOR lines.
         header = "\n".join(first.license_file.read_text().splitlines()[:4])
         for node in triad.nodes:
             write_orders(node.license_file.parent, header, triad.vendor)

@@ -43,7 +43,7 @@ def test_errors_pickled_by_release_load_in_current_version(commit, release_outpu
     loaded = run_pickle_program(CURRENT_SOURCE, tmp_path, release_outputs[commit])["loaded"]
     # Up to 0.7.0, not even the release itself could load a RedirectInterrupted.
     unloadable = {"RedirectInterrupted"} if commit in RELEASES[:8] else set()
-    # "own" describes each error as the release itself created it.
+    # "own" describes each error as the release created it, with its attributes in "contents".
     originals = {
         name: error
         for name, error in release_outputs[commit]["own"].items()
@@ -54,6 +54,7 @@ def test_errors_pickled_by_release_load_in_current_version(commit, release_outpu
         assert_attributes_preserved(loaded[name], original, original["contents"])
 
     # The wording may change, but errors with distinct user messages must stay distinct.
+    # Map each current message to the release's messages that it replaces.
     old_messages = defaultdict(set)
     for name, original in originals.items():
         old_messages[loaded[name]["user_message"]].add(original["user_message"])

@@ -58,15 +58,16 @@ def test_waiting_server_keeps_waiting_for_previous_servers_after_upgrade(server)
     """
     for _ in range(2):
         server.stop()
-        assert server.start().checkout("a") == "no-quorum"
+        assert server.start().checkout("a") == "no-quorum"  # "a" is the checkout ID
         assert server.statuses[0]["node"] in server.last_response["detail"]
+        # yields_to lists the servers that this one is waiting for.
         assert server.node.yields_to == [status["node"] for status in server.statuses]
 
     # The previous servers stop responding, so the wait ends.
     server.statuses = []
     server.advance(RESTART_GRACE_S)
     server.run(server.admin.previous_servers.poll())
-    server.advance(0.25)
+    server.advance(0.25)  # one tick of the node
     assert server.checkout("a") == 201
 
 

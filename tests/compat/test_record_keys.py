@@ -254,9 +254,10 @@ def test_every_msgspec_struct_has_pinned_field_names():
 
 
 def dict_keys(source, pattern):
-    """Return the literal keys that the matching files put into dicts, except for HTML templates."""
+    """Return the constant keys in dict literals and item assignments of the matching files."""
     keys = []
     for path in source.directory.glob(pattern):
+        # The web console's dicts only fill in HTML templates.
         if path.parent.name == "console":
             continue
         for node in ast.walk(ast.parse(path.read_bytes())):

@@ -30,9 +30,11 @@ def test_refresh_gets_extended_expiry_from_released_server(tmp_path, commit):
         client.checkout("G") as lease,
     ):
         seq = lease.grant.seq
+        # Move the expiry to 2199.
         extend_license(server)
         lease.refresh()
         assert lease.license_expires == date(2199, 12, 31)
+        # An unchanged sequence number shows that the lease kept its original grant.
         assert lease.grant.seq == seq
         assert server.pool("G")["in_use"] == 1
 
@@ -42,6 +44,7 @@ def test_refresh_gets_extended_expiry_after_failover(tmp_path):
         triad.start()
         with Client(triad.servername) as client, client.checkout("G") as lease:
             seq = lease.grant.seq
+            # Move the expiry to 2199.
             extend_license(*triad.nodes)
             wait_until(
                 lambda: triad.pool("G")["expires"] == "2199-12-31", "the renewal", TRIAD_TIMEOUT_S
@@ -50,5 +53,6 @@ def test_refresh_gets_extended_expiry_after_failover(tmp_path):
             triad.wait_for_master()
             lease.refresh()
             assert lease.license_expires == date(2199, 12, 31)
+            # An unchanged sequence number shows that the lease kept its original grant.
             assert lease.grant.seq == seq
             assert triad.pool("G")["in_use"] == 1

@@ -51,6 +51,7 @@ def describe_json(value, path=""):
     yield path
     if isinstance(value, dict):
         for name, child in value.items():
+            # These objects have data such as checkout IDs as keys, so "*" replaces the key.
             has_dynamic_keys = path.endswith((".results", ".history", ".masters"))
             yield from describe_json(child, f"{path}.{'*' if has_dynamic_keys else name}")
     elif isinstance(value, list):
@@ -146,13 +147,13 @@ def record_admin_outputs(server, pages):
     console = ConsoleClient(server)
     outputs = {}
 
-    # Each console page's response and form fields, ignoring the type of its body.
+    # Record each console page's response and form fields. Drop ": str", the type of a text body.
     for phase in ("before login", "after login"):
         for path in pages:
             response = console.get(path, feature="F", user="usér", host="pc7")
             form_fields = re.findall(r'<(?:input|select)[^>]* name="(\w+)"', str(response.body))
             outputs[f"{path} {phase}"] = describe_response(response) - {": str"} | {*form_fields}
-        assert console.log_in().status == 303
+        assert console.log_in().status == 303  # A successful login redirects.
     outputs["usage.csv"] = set(
         describe_csv(console.get("/console/usage.csv").body.lstrip("\ufeff"))
     )
@@ -205,6 +206,7 @@ def record_single_server_outputs(source, directory, pages):
         for line in ("reread", "remove F bob", "remove F bob pc7 --force", "remove F x", "report"):
             outputs[line] = describe_command(server, line)
         outputs["csv"] = set(describe_csv(run_admin_command(server, "report", "--csv", "-")))
+        # Of the text report, keep the "By ..." headings and longer words, but not the numbers.
         _title, _, tables = run_admin_command(server, "report").partition("\n")
         outputs["text"] = set(re.findall(r"By \w+|[a-z]{4,}", tables))
 
@@ -250,7 +252,7 @@ def record_triad_outputs(source, successor, directory, expected):
     version ``successor``, and assert that it restores the seats.
     """
     with versioned_triad(directory, source) as triad:
-        # With a short lease, a stall gives one version keys and warnings that the other lacks.
+        # Use a long heartbeat interval, or a stall could add etcd keys and warnings to one run.
         triad.write_license("HEARTBEAT_INTERVAL=10", **FEATURES)
         master = triad.start()
         standby = triad.nodes[2]
@@ -280,7 +282,7 @@ def record_triad_outputs(source, successor, directory, expected):
         # Record the keys and values in etcd.
         outputs["etcd"] = set(describe_etcd_keys(triad))
         entries = read_etcd_keys(triad)[0]
-        # A 0.2.0 server exits if either of these values has an extra field.
+        # Record the exact shape of these two values: a 0.2.0 server exits on any extra field.
         meta, mark = (json.loads(entries[key][0]) for key in ("table/meta", "table/mark"))
         outputs["head"] = {
             f"table/meta has just {sorted(meta)}",

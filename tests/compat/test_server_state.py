@@ -222,8 +222,9 @@ def test_triad_restores_released_seats_from_etcd_or_local_copy(
     "commit", [commit for commit in DESKTOP_RELEASES if commit not in KEY_RELEASES]
 )
 def test_upgraded_triad_reuses_managed_etcd_data_directory(commit, tmp_path):
-    """The release runs live, because the data depends on this test's addresses and etcd version.
+    """An upgraded triad restores a seat from the etcd data directory of an earlier release.
 
+    That data depends on the addresses and etcd version, so the test runs the release to create it.
     ``test_keyed_triad.py`` does the same for later releases.
     """
     with ManagedEtcdTriad(tmp_path) as triad:

@@ -40,7 +40,8 @@ def test_released_settings_keep_their_effect(commit, current_effects, tmp_path):
     This includes the borrowed seats directory, where a release may have left a user's seats.
     """
     old = record_setting_effects(release_source(commit), tmp_path.resolve())
-    # ["1@palclient"] is the default result, which means that the release ignored the setting.
+    # An effect lists the resulting SERVERNAME and active options, such as ["1@palclient", "TLS"].
+    # ["1@palclient"] is the default, which means that the release ignored the setting.
     supported = {name: effect for name, effect in old.items() if effect != ["1@palclient"]}
     changed = {
         name: effect

@@ -89,12 +89,12 @@ def test_released_unit_and_settings_file_restore_full_server_state(fixture_dir, 
     # Start with the arguments in the release's systemd unit. The server must remember that a rule
     # excludes a current holder, and which key signed the previous license.
     unit = (fixture_dir / "palserver.service").read_text().replace("/FOLDER", str(server.directory))
-    server.command[2:] = unit_command(unit, "ExecStart")[3:]
+    server.command[2:] = unit_command(unit, "ExecStart")[3:]  # skip "python -m palserver"
     server.start()
     for warning in ("1 current holder of F would be denied", "no longer signed with the same"):
         wait_until(lambda warning=warning: warning in server.warnings(), warning, TRIAD_TIMEOUT_S)
 
-    # These two leases were stored with an extended TTL of 600 s.
+    # cy's lease ("grown") and bob's ("guest") were stored with an extended TTL of 600 s.
     renewed = server.request(
         "POST", "/v1/renewals", {"ids": [metadata["grown"], metadata["guest"]]}
     )

@@ -120,7 +120,7 @@ def test_released_keys_renew_and_remain_usable_by_release(subscriber):
         assert subscriber.acquire(feature) == subscriber.today + timedelta(30)
         assert (f"KEY-OF-{feature}", palclient.computer_id()) in subscriber.shop_calls
 
-    # The release deactivates one key, and must remove only that key's license line.
+    # The release deactivates REFUSED's key before reading, and must remove only its license line.
     _, outcomes = subscriber.read_keys_with_release("REFUSED")
     remaining = ["ACCEPTED", "UNREACHABLE", "UNUSABLE"]
     assert outcomes == {f"KEY-OF-{feature}": "accepted" for feature in remaining}
@@ -187,6 +187,8 @@ def test_every_field_of_released_key_notes_affects_renewal_timing(subscriber, ha
             )
         return subscriber.shop_calls == [f"KEY-OF-{name}"]
 
+    # Days count from when the state was stored. Where two are given, the first attempt is
+    # refused, and the second shows whether the client retries that soon.
     ten_minutes = 600 / DAY_S
     effects = {
         # The user has just clicked Buy, so the client checks again soon.

@@ -81,13 +81,13 @@ def test_released_trial_with_id_keeps_separate_start_date(checkout_after):
 def test_released_trial_keeps_start_date_under_new_publisher_key(checkout_after):
     """Signing a trial with a new key must not restart a trial that an earlier release began.
 
-    Of the release's records, only the one in ``local/trials`` can be found without the old key.
+    The start date must come from ``local/trials``: finding the other records needs the old key.
     """
     # Replace the trial's signature.
     key = new_key()
     line = Path("trial.lic").read_text().partition("SIGN=")[0].rstrip("\\\n ")
     Path("trial.lic").write_text(make_signed_license(key, "", line))
-    # This asserts that the expiry date is unchanged.
+    # On day 20, checkout_after() asserts that the trial still has its original expiry date.
     checkout_after("T", "trial.lic", days=20, keys=[key.public.hex()])
 
 

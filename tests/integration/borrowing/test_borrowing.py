@@ -272,6 +272,7 @@ def test_signed_response_to_tampered_request_is_rejected(triad: FakeTriad) -> No
     """A proxy changes the feature or checkout ID, and the real server signs its response."""
 
     def tampering_proxy(request: httpx.Request) -> httpx.Response:
+        """Change feature X to Z. In a return, zero the last 12 digits of the checkout ID."""
         url = str(request.url)
         content = request.content.replace(b'"X"', b'"Z"')
         if request.method == "DELETE":

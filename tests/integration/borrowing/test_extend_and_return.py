@@ -78,6 +78,7 @@ def get_server(tmp_path_factory):
         if version == CURRENT_RELEASE:
             server = stack.enter_context(ServerProcess(directory))
             server.write_license(**FEATURES)
+            # The test user, ann, may check out the first NO_BORROW feature but not borrow it.
             server.options_file.write_text("EXCLUDE_BORROW NO_BORROW0 USER ann\n")
             return server.start()
 
@@ -132,8 +133,7 @@ class PerTestSeatPool:
     def new_client(self, pid=1, display=":0", servers=None):
         """Return a client that imitates a process of ann@pc7, using this pool's faulty transport.
 
-        ``servers`` selects another server, usually an unreachable one, so the client does not
-        retry.
+        ``servers`` selects another server, usually an unreachable one, and disables retries.
         """
         holder = Holder(user="ann", host="pc7", display=display, pid=pid)
         return self._stack.enter_context(
@@ -522,6 +522,7 @@ def test_lease_stays_valid_after_returning_borrowed_seat_to_old_server(
     pool = make_pool(kind, version)
     pool.new_client().borrow(pool.feature, for_s=DAY_S)
     lease = pool.checkout(offline="prefer")
+    # Servers before 0.4.0 report no borrow limit.
     assert lease.borrow_limit_s is None
 
     with caplog.at_level(logging.WARNING):

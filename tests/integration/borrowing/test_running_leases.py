@@ -298,10 +298,11 @@ def test_lease_uses_borrowed_seat_immediately_after_resuming_offline(server, cli
         text=True,
     ) as process:
         try:
-            process.stdout.readline()
+            process.stdout.readline()  # The child has a seat from the server.
             process.send_signal(signal.SIGSTOP)
             wait_until(lambda: server.pool()["in_use"] == 1, "the lease expires")
             server.kill()
+            # Send the input first, so that the child checks its lease as soon as it resumes.
             print(file=process.stdin, flush=True)
             process.send_signal(signal.SIGCONT)
             # The child prints lease.valid and lease.is_borrowed.
@@ -386,13 +387,16 @@ def test_idle_lease_reacquires_seat_once_other_user_checks_in(server, client, ev
     server.options_file.write_text("TIMEOUTALL 1\n")
     server.start(THREE_SECOND_TTL)
     lease = client.checkout("F")
+    # Start the idle timer.
     lease.touch()
     with Client(server.servername) as other_client, other_client.checkout("F", wait=WAIT_TIMEOUT_S):
+        # Activity cannot reclaim the seat while the other client holds it.
         for _ in range(5):
             lease.touch()
             time.sleep(0.1)
         assert not lease.valid
 
+    # touch() returns None, and makes the lease try to reclaim a seat.
     wait_until(lambda: lease.touch() or lease.valid, "the seat is reacquired")
     client.close()
     assert server.pool()["in_use"] == 0

@@ -429,6 +429,7 @@ def test_status_mentions_conflicting_lm_license_file_variable(
     assert cli.main(command) == 0
     assert "note: LM_LICENSE_FILE is 27000@old" in capsys.readouterr().err
     assert cli.main([*command, "--json"]) == 0
+    # "outranking" lists the settings that FLEXnet applications would use instead.
     assert [setting["name"] for setting in json.loads(capsys.readouterr().out)["outranking"]] == [
         "LM_LICENSE_FILE"
     ]

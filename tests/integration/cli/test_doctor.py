@@ -252,13 +252,14 @@ def test_doctor_diagnoses_triad_with_tls_and_signatures(tmp_path: Path) -> None:
 
 
 def test_doctor_queries_cause_of_lost_quorum_over_tls(tmp_path: Path, monkeypatch) -> None:
-    """The TLS settings of the INI file apply to every request."""
+    """To learn why a node has no quorum, the doctor sends it an extra request, which needs TLS."""
     # The query is skipped for a server that responded slowly, as on a busy machine.
     monkeypatch.setattr("palclient.diagnosis.collector.FAST_RESPONSE_S", WAIT_TIMEOUT_S)
     with FakeTriad(
         features={"X": 3}, in_process=True, tls=True, heartbeat_s=SLOW_HEARTBEAT_S
     ) as triad:
         triad.wait_until_serving(45)
+        # A node with a full disk reports that it has no quorum.
         triad.tertiary.disk_full()
         ini = triad.write_ini(tmp_path / "x.ini")
         wait_until(

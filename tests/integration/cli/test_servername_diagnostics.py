@@ -143,7 +143,7 @@ def test_swapped_servername_entries_are_logged_once(
 def test_unreachable_servername_entry_is_logged_once(
     triad: FakeTriad, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Both status requests and failed checkouts detect the wrong entry."""
+    """Repeated status requests log a wrong host once, and failed checkouts a wrong port (9)."""
     with caplog.at_level(logging.WARNING, "palclient"):
         with Client(fill_endpoints("{primary},{secondary},{typo}", triad)) as client:
             for _ in range(2):

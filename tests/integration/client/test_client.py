@@ -209,7 +209,10 @@ def test_lease_keeps_exactly_one_seat_through_failovers(
 
 
 def test_checkout_during_failover_succeeds() -> None:
-    """Callers see no error if their timeout exceeds the failover time by 2 s."""
+    """A checkout that starts just after the master dies waits for the new master.
+
+    Its timeout (8 s here) must exceed the failover time by at least 2 s.
+    """
     with (
         FakeTriad(features={"X": 3}, heartbeat_s=FAST_HEARTBEAT_S) as triad,
         Client(triad.servername) as client,

@@ -54,12 +54,13 @@ def test_close_sends_no_checkin_for_checkout_that_never_connected(
 
     def record_checkin(ids: tuple[str, ...], *_: object, **__: object) -> Flow[CheckinResult]:
         checked_in_ids.append(ids)
-        raise NotImplementedError
+        raise NotImplementedError  # This function must never be called.
 
     monkeypatch.setattr(flows, "send_checkin", record_checkin)
     # Connecting to this port hangs, so the checkout is never sent.
     with faulty_servers.blackholed_port() as port:
         client = Client(f"{port}@127.0.0.1")
+        # The thread checks out, and expects ClientClosed.
         thread = threading.Thread(target=partial(pytest.raises, ClientClosed, client.checkout, "X"))
         thread.start()
         wait_until(lambda: bool(client._provider.open().active_flows), "the checkout has started")
@@ -89,6 +90,7 @@ def test_nonblocking_close_aborts_checkout_without_waiting_for_checkin() -> None
 
     with faulty_servers.StubServer(stall_checkout_and_observe_checkin) as server:
         client = Client(f"{server.port}@127.0.0.1")
+        # The thread checks out, and expects ClientClosed.
         thread = threading.Thread(target=partial(pytest.raises, ClientClosed, client.checkout, "X"))
         thread.start()
         assert server.request_received.wait(WAIT_TIMEOUT_S)

@@ -65,14 +65,14 @@ def test_seat_caches_are_bounded_but_keep_seat_in_use(ini_files):
         for path in ini_files:
             with palclient.seat("F", ini=path) as lease:
                 assert lease.id == held_lease.id
-        # Each INI path is a cache key for the same shared seat.
+        # The shared seat is cached under each INI path, up to the limit.
         assert len(held_lease._shared.keys) == 4
 
         # Each unknown feature adds a cache entry. These must not evict the one in use.
         for number in range(12):
             with pytest.raises(palclient.CheckoutDenied):
                 palclient.seat(f"G{number}", ini=ini_files[0])
-        assert len(shared_lease._managers) <= 5
+        assert len(shared_lease._managers) <= 5  # the limit, plus the entry in use
         with palclient.seat("F", ini=ini_files[1]) as lease:
             assert lease.id == held_lease.id
 

@@ -491,13 +491,13 @@ with Client(sys.argv[1]) as client, client.checkout("X") as lease:
 @pytest.mark.parametrize("lock_owner", ["logging", "handler"])
 @pytest.mark.long
 def test_renewals_continue_while_logging_lock_is_held(import_order: str, lock_owner: str) -> None:
-    """The program holds the lock of the logging module or of a handler, and waits for renewals.
+    """Renewals must not block on the lock of the logging module or of a handler.
 
     Ctrl-C inside ``getLogger`` leaks the module's lock. A handler holds its lock while blocked on a
     full pipe.
 
-    httpcore logs on the sending thread, so the program sets its level above DEBUG, as the docs
-    advise. Its logger takes the lock once after each level change.
+    The program imports logging before or after its checkout, holds the lock, and prints "renewed"
+    after two more renewals. It disables httpcore's debug log, which would block the sending thread.
     """
     with (
         run_stub_master(ttl_s=b"0.9") as (_, servername),
@@ -505,6 +505,7 @@ def test_renewals_continue_while_logging_lock_is_held(import_order: str, lock_ow
     ):
         child.wait_for_line("renewed")
         assert child.wait_for_exit() == 0
+    # Debug logging of renewals was really enabled.
     assert "POST /v1/renewals" in child.stderr
 
 
@@ -587,7 +588,7 @@ def test_lease_lost_error_blames_stalled_process_after_clock_jump(caplog, monkey
         after_expiry = lease._record.valid_until + 1
         monkeypatch.setattr("palclient.client.lease_base.monotonic", lambda: after_expiry)
 
-        # Check both before and after the renewal thread would update the lease's state.
+        # The error must be the same before and after update_states() marks the lease as lost.
         for _ in range(2):
             with pytest.raises(LeaseLost, match="process was not running") as caught:
                 lease.ensure_held()
@@ -672,7 +673,7 @@ def test_ttl_shorter_than_failover_time_warns_once(
 def test_many_leases_share_renewal_thread_and_use_at_most_1_kib_each() -> None:
     """Holding many leases must need only one renewal thread and little memory.
 
-    With 300 leases, the client's hash tables have the same relative spare capacity as with 10,000.
+    300 leases stand in for 10,000: at both sizes, the client's hash tables are equally full.
     """
     lease_count = 300
     threads_before = set(threading.enumerate())

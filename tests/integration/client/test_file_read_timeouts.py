@@ -49,7 +49,7 @@ class HangingNetworkShare:
     def access(self, function, path, *arguments, **options):
         """Call ``function`` (``open`` or ``os.stat``), but first block if the share hangs.
 
-        After a timeout, the share recovers, so that a failing test does not hang.
+        If the test never releases the share, set ``has_timed_out`` and recover instead of hanging.
         """
         is_hung = str(path).startswith(self._directory) and not self._is_up.is_set()
         if is_hung:
@@ -254,6 +254,7 @@ def test_unavailable_error_does_not_wait_for_hung_site_ini(network_share, tmp_pa
 def test_hung_license_file_times_out_and_works_after_recovery(
     network_share, local_license, monkeypatch, client_class, file_argument
 ):
+    # Put a trial on the share, and pass it as license_file or trial_file. There is no INI file.
     local_license.write_trial("CAM", days=14)
     path = local_license.path.rename(network_share.ini.with_name("cam.lic"))
     client = client_class(

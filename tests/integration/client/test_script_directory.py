@@ -35,8 +35,8 @@ def test_ini_next_to_script_is_found_under_profiler_or_debugger(tmp_path, comman
     (tmp_path / "sketch").mkdir()
     (tmp_path / "sketch/app.py").write_text(PRINT_SERVERNAME_SCRIPT)
     (tmp_path / "sketch/palclient.ini").write_text("[License]\nSERVERNAME=27000@beside\n")
-    # The path is resolved through sys.path, but `trace` removes the initial working directory from
-    # there. It therefore needs PWD, which a shell would set.
+    # palclient finds the initial working directory in sys.path. `trace` removes that entry, so
+    # palclient then relies on PWD, which a shell would set.
     environment = {"PWD": str(tmp_path)} if command.startswith("trace") else {}
     result = subprocess.run(
         [sys.executable, "-W", "ignore", "-m", *command.split()],

@@ -51,7 +51,7 @@ def test_concurrent_seat_calls_share_one_checkout(master: StubMaster) -> None:
     assert count_checkouts(master) == 1
 
 
-def test_double_checkin_does_not_release_seat_of_other_users(master: StubMaster) -> None:
+def test_double_checkin_does_not_release_seat_shared_with_other_leases(master: StubMaster) -> None:
     first = palclient.seat("X")
     second = palclient.seat("X")
     first.checkin()

@@ -140,6 +140,7 @@ def test_access_key_joined_to_servername_is_redacted(open_dialog, tmp_path):
         page = wait_for_page(dialog, page_kind)
         displayed_text = str(page) + dialog.press(ButtonAction.COPY_DETAILS)
         assert expected_text in displayed_text
+        # Omit the first characters, so that a partly hidden key fails too.
         assert ACCESS_KEY[4:] not in displayed_text
 
 
@@ -240,7 +241,8 @@ def test_closing_dialog_at_any_stage_releases_only_its_seat(server):
     with checkout("G", servers=servers) as unrelated_lease:
         for iteration in range(30):
             with DialogController("F", None, {"servers": servers}) as dialog:
-                # Vary how far the checkout gets before the dialog closes. Requests add a delay.
+                # Vary when the dialog closes: after a delay of 0 to 2 status requests, sometimes
+                # only after the grant, and with or without processing the checkout's result.
                 for _ in range(iteration % 3):
                     server.status()
                 if iteration % 10 == 9:

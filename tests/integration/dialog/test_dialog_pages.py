@@ -292,7 +292,8 @@ def test_entering_site_server_removes_user_override_unless_settings_differ(
 ):
     """Entering the site's server comments out the user's SERVERNAME, so the site file applies.
 
-    If that would lose another setting in the user's file, SERVERNAME is updated instead.
+    If that would lose one of the user's ``extra_settings``, such as an access key, SERVERNAME is
+    updated instead, and ``uses_site_file`` is false.
     """
     user_ini = save_servername("1@127.0.0.1")
     line = "SERVERNAME = 1@127.0.0.1"

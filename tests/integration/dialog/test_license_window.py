@@ -109,7 +109,7 @@ def test_trial_window_shows_days_left_and_opens_shop_and_support_links(
     local_license.move_clock(days=18.5)  # 11.5 of the trial's 30 days remain.
 
     dialog = open_dialog(lease, SKETCH)
-    page = wait_for_page(dialog, PageKind.LEASE, "Action.BUY")
+    page = wait_for_page(dialog, PageKind.LEASE, "Action.BUY")  # a page with a Buy button
     assert dialog.title == "Sketch"
     assert page.heading == "Trial of Sketch: 12 days left"
     assert page.default == ButtonAction.BUY
@@ -126,7 +126,7 @@ def test_trial_window_shows_days_left_and_opens_shop_and_support_links(
     dialog.press(ButtonAction.CONTACT)
     wait_for_page(dialog, PageKind.HELP, "could not be opened: mailto:help@shop.test")
     assert dialog.press(ButtonAction.COPY_ADDRESS) == "mailto:help@shop.test"
-    # Only the computer ID is substituted in the shop's URL. Other braces stay as they are.
+    # In the product's buy_url, {computer_id} is substituted but the unknown {y} is not.
     assert opened_links[0] == f"https://shop.test/buy?pc={computer_id()}&x={{y}}"
 
     # Closing the window does not release the lease.
@@ -154,10 +154,11 @@ def test_trial_lease_is_upgraded_only_by_successful_key_activation(
         """Act as the publisher's shop: the key selects a valid license or a kind of failure."""
         # A shop request must not block the UI thread.
         assert threading.current_thread() is not threading.main_thread()
-        if key == "used":
+        if key == "used":  # The braces must be displayed verbatim.
             raise ActivationRefused("This key is {used} up.")
-        if key == "SECRET-1":
+        if key == "SECRET-1":  # A network error that leaks the key.
             raise OSError(f"no route to https://shop.test/?key={key}")
+        # No response, a captive portal, a license for another computer, and a valid license.
         responses = {
             "none": None,
             "html": "<html>Log in to the Wi-Fi</html>",
@@ -306,6 +307,8 @@ def test_pasted_future_renewal_is_installed_and_stops_renewal_prompts(
 def test_pasting_license_that_adds_nothing_reports_already_licensed(
     open_dialog, issue_local_license, local_license, kind
 ):
+    # write() replaces the trial, so the installed license is the 300-day one.
+    # None of these texts extends it.
     trial_text = local_license.write_trial("F").read_text()
     license_texts = {
         "same": local_license.write("F", expires=days_from_today(300)).read_text(),
@@ -506,7 +509,7 @@ def test_user_with_site_server_is_never_prompted_to_buy(
     write_site_servername(tmp_path, server.servername)
     arguments = local_license.arguments | {"timeout": 0}
 
-    # The trial is about to expire, and the server is down.
+    # The trial is about to expire, and the server is down. The page has a "Change server" button.
     reminder = open_dialog("F", SKETCH, **arguments)
     assert_no_purchase_prompt(wait_for_page(reminder, PageKind.LEASE, "CHANGE_SERVER"))
     reminder.take_lease().checkin()

@@ -30,7 +30,8 @@ def test_frozen_application_opens_browser_without_bundled_library_paths(
 ):
     """PyInstaller points search paths at its bundle, whose libraries can break the browser.
 
-    The bundle is /opt/sketch/_internal. The stub browser records its arguments and environment.
+    The bundle is /opt/sketch/_internal. The stub browser records its arguments and environment,
+    then exits with ``exit_code``. PyInstaller saves the user's path in LD_LIBRARY_PATH_ORIG.
     """
     browser = tmp_path / "browser"
     browser.write_text(STUB_BROWSER.format(python=sys.executable, status=exit_code))
@@ -52,4 +53,5 @@ def test_frozen_application_opens_browser_without_bundled_library_paths(
     assert arguments == ["https://shop.example/buy?a=1&b=%s"]
     assert browser_environment.get("LD_LIBRARY_PATH") == user_library_path
     assert browser_environment.get("QT_PLUGIN_PATH") is None
+    # _internal2 only shares a prefix with the bundle's path, so it stays.
     assert browser_environment["XDG_DATA_DIRS"] == "/opt/sketch/_internal2"

@@ -266,7 +266,10 @@ def test_revoked_seat_is_reclaimed_on_ini_change_only_after_user_retries(
 def test_corrupt_ini_can_be_bypassed_or_its_location_is_shown(
     open_dialog, deploy_ini, working_servername, location, content
 ):
-    """If the dialog offers to enter a server, that must work. Otherwise it points to the file."""
+    """A corrupt INI file must not leave the user stuck.
+
+    Either entering a server works, or the page shows the file's directory and a repair works.
+    """
     path = deploy_ini(content, location)
     dialog = open_dialog(timeout=0, ini=path if location == "named" else None)
     wait_until(lambda: dialog.advance().state is not PageKind.CONNECTING, "the error")

@@ -161,6 +161,7 @@ def test_expiry_reminder_is_shown_on_first_start_but_not_second(
     # Delay the progress window, so that only a reminder can open the dialog.
     monkeypatch.setattr(startup, "QUIET_S", WAIT_TIMEOUT_S)
     for is_due in (True, False):
+        # Press Continue on the reminder page, and nothing on other pages.
         view = StubDialogView(
             on_page=lambda page: page.state is PageKind.LEASE and ButtonAction.CONTINUE
         )
