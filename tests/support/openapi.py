@@ -63,6 +63,7 @@ def response_schema_errors(
     response_spec = operation["responses"].get(str(status))
     if response_spec is None:
         return [f"{method} {target}: no status {status}"]
+    # A response is defined either inline or by a $ref to the shared components.
     response_pointer = (
         response_spec["$ref"].removeprefix("#")
         if "$ref" in response_spec
@@ -75,6 +76,7 @@ def response_schema_errors(
     )["content"]
     if content_type not in content:
         return [f"{method} {target} {status}: no content of type {content_type!r}"]
+    # A JSON pointer escapes "/" as "~1".
     return schema_errors(
         f"{response_pointer}/content/{content_type.replace('/', '~1')}/schema", body
     )

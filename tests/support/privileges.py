@@ -52,7 +52,7 @@ def make_named_pipe(path: Path) -> None:
 
 @contextmanager
 def file_size_limit(limit_bytes: int) -> Iterator[None]:
-    """Limit the size of files, which simulates a full disk, except on Windows."""
+    """Simulate a full disk by limiting the size of files. Does nothing on Windows."""
     if sys.platform != "win32":
         import resource
 

@@ -107,7 +107,8 @@ class ServerSimulation:
     def should_grant(self, requested):
         """Whether a checkout is within the user's MAX quota and the licensed seats.
 
-        For each older version, the checkouts of newer versions must fit on the seats newer than it.
+        A seat also covers older versions. So for each version below the requested one, the
+        checkouts above that version must fit on the seats above it.
         """
         held = [*self.held.values(), requested]
         if (
@@ -145,6 +146,7 @@ class ServerSimulation:
         if fits:
             until_s = self.last_grant_expiry_s()
             borrowed_until_s = 0.0
+            # The seat is borrowed for `for_s` seconds, but not beyond the license's expiry.
             if for_s:
                 borrowed_until_s = server.true_time_s + min(for_s, until_s - server.wall_s())
             self.held[lease_id] = ExpectedCheckout(user, version, count, borrowed_until_s, until_s)

@@ -109,7 +109,7 @@ def test_oversized_or_invalid_transaction_writes_nothing(run):
         """Assert that etcd rejects an oversized or invalid transaction as a whole."""
         # The client can send up to 4,096 operations, and etcd accepts 1.5 MiB per request.
         await put(etcd, **{f"{number}": b"1" for number in range(4096)})
-        await etcd.transact([etcd.put_op("f/", None)])
+        await etcd.transact([etcd.put_op("f/", None)])  # deletes the whole prefix
         too_many = {f"{number}": b"1" for number in range(4097)}
         assert await error_code_of(put(etcd, **too_many)) == INVALID_ARGUMENT
         assert await error_code_of(put(etcd, a=b"x" * 1_600_000)) == INVALID_ARGUMENT
@@ -146,7 +146,7 @@ def test_watch_yields_changes_after_start_revision_in_order(run):
     """This includes changes made before the watch was opened. A deletion has an empty value."""
 
     async def check_watch(etcd):
-        """Assert that a watch yields past and new changes under its prefix, by revision."""
+        """Assert that a watch yields the changes under its prefix after ``start``, in order."""
         start = await put(etcd, a=b"1")
         await etcd.transact([etcd.put_op("other", b"1")])
         await put(etcd, b=b"2", a=None, missing=None)
@@ -177,6 +177,7 @@ def test_compaction_discards_only_older_revisions(run):
             assert await error_code_of(read(etcd, revision=revision)) == OUT_OF_RANGE
         assert await error_code_of(etcd.call("kv/compaction", {"revision": latest})) == OUT_OF_RANGE
         assert await error_code_of(anext(etcd.watch("f/", oldest))) == OUT_OF_RANGE
+        # A watch begins after the given revision, so this one needs only `latest`.
         async with aclosing(etcd.watch("f/", latest - 1)) as changes:
             assert [change.value for change in await anext(changes)] == [b"3"]
 

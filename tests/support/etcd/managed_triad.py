@@ -99,7 +99,7 @@ def wait_until_healthy(triad):
 
     def member_is_serving(node):
         """Return whether the node's etcd member serves a read of an arbitrary key."""
-        time.sleep(0.2)
+        time.sleep(0.2)  # limits the polling rate
         ca = node.directory / "etcd-ca.pem"
         certificate = node.directory / f"{node.host}-etcd.pem"
         if not ca.exists():

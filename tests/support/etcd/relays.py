@@ -48,11 +48,11 @@ class FaultInjectingTcpProxy:
         async def shut_down():
             for listener in self._listeners:
                 listener.close()
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(0.05)  # lets connections being accepted start their tasks
             for task in self._tasks:
                 task.cancel()
             await asyncio.gather(*self._tasks, return_exceptions=True)
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(0.05)  # lets the aborted transports close their sockets
 
         self._run(shut_down())
         self._loop.call_soon_threadsafe(self._loop.stop)
@@ -87,7 +87,7 @@ class FaultInjectingTcpProxy:
             while data := await reader.read(1 << 16):
                 # An unknown source (None) is an etcd peer, which a request header identifies.
                 if None in endpoints and (peer := re.search(rb"(?i)x-peerurls: \S+:(\d+)", data)):
-                    endpoints ^= {None, self._targets[int(peer[1])]}
+                    endpoints ^= {None, self._targets[int(peer[1])]}  # replaces None with the peer
                 if is_delayed and self.delay_s:
                     await asyncio.sleep(self.delay_s)
                 while endpoints & self.isolated:  # noqa: ASYNC110 - another thread changes it

@@ -82,7 +82,10 @@ class PalserverTriad:
         return ",".join(node.servername for node in self.nodes)
 
     def new_server(self, role):
-        """Create a server that is not in the license yet. Each role prefers another etcd member."""
+        """Create a server that is not in the license yet.
+
+        The etcd URLs are rotated by role, so that each server tries a different member first.
+        """
         urls = self.etcd.urls
         first = ROLES.index(role)
         if relays := self.etcd.relays:

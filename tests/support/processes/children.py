@@ -102,6 +102,7 @@ class PythonProcess:
         environment: Mapping[str, str] | None = None,
         command_prefix: Sequence[str] = (),
     ) -> None:
+        """Start Python on ``program``: source code, or a module name if ``module`` is true."""
         command = [
             *command_prefix,
             sys.executable,

@@ -51,6 +51,7 @@ class GrantTracker:
 
     def _try_checkout(self, checkout_id, fields):
         """Request seats, record any grant or over-issue, and return whether they were granted."""
+        # If the server is killed during the request, the ID stays in this set.
         self.unacknowledged_ids.add(checkout_id)
         response = self.server.checkout(checkout_id, **fields)
         self.unacknowledged_ids.remove(checkout_id)
@@ -60,6 +61,7 @@ class GrantTracker:
                 seq = response.body["seq"]
                 self.held[checkout_id] = fields, seq
                 self.counts["granted"] += 1
+                # A reused sequence number also counts as an over-issue.
                 self.counts["over-issued"] += (
                     self._held_seat_count() > SEATS or seq in self.seen_seqs
                 )

@@ -36,6 +36,7 @@ class DocumentedCommandRunner:
     """
 
     def __init__(self, bin_dir, directory, stack):
+        """Prepare to run the programs of ``bin_dir`` in ``directory``. ``stack`` owns cleanup."""
         self.directory = directory
         self._stack = stack
         self.port = self._reserve_port()
@@ -75,21 +76,25 @@ class DocumentedCommandRunner:
                     after_command(command)
                 if block.expected_output:
                     assert self._outputs[command] == block.expected_output
+                    # The last block with documented output is taken to be the first checkout.
                     self.commands_until_checkout = len(self._outputs)
 
     def _run_guide_command(self, command):
         """Run a guide's command, or a substitute that needs no installer, systemd or display."""
         if command.startswith(("pip install", "unzip")):
-            return ""
+            return ""  # already installed
         if "service --install" in command:
+            # Print the systemd unit instead of installing it, and start its command directly.
             self.systemd_unit = self.run(re.sub(r" --install| --user \w+", "", command))
             return self._start_server(re.search("ExecStart=(.*)", self.systemd_unit)[1])
         if command.startswith("python sketch"):
             return self.run_application(command.split()[1])
+        # The shop and the license server run in the background. [:-1] drops the "&".
         if "shop.py serve" in command:
             return self._start_server(self._adapt_to_test(command[:-1]), "shop.log", "running on")
         if command.endswith("&"):
             return self._start_server(self._adapt_to_test(command[:-1]))
+        # Spell out the default port, so that `run` replaces it with the test's.
         return self.run(f"{command} --port 27000" if "palserver init" in command else command)
 
     def run_application(self, name):

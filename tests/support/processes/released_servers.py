@@ -59,6 +59,7 @@ class ReleasedServerProcess(TriadServer):
     """A single server that runs the version in ``source`` with `FEATURES`. Call `start` first."""
 
     def __init__(self, directory, source, *flags, clock_offset_s=0.0):
+        """Write a single-server license, and install the palserver version in ``source``."""
         super().__init__(directory, "primary", (), SERVER_PROGRAM)
         arguments = ["run", "--license", self.license_file, "--state-dir", self.state_dir, *flags]
         self.command = [sys.executable, *SERVER_PROGRAM, *arguments]

@@ -28,6 +28,7 @@ class SimulatedBorrower:
     """A user's computer, whose processes borrow feature F from the simulated server."""
 
     def __init__(self, simulation, directory, monkeypatch):
+        """Create the computer, and patch the transport so that a checkout can trigger a fault."""
         self.simulation = simulation
         self.server = simulation.server
         self._patch = monkeypatch.setattr
@@ -37,7 +38,7 @@ class SimulatedBorrower:
         original_exchange = SimulatedTransport.exchange
 
         def exchange(transport, pending_request, wakeup):
-            """Start the scheduled network fault when the client sends a checkout (PUT) request."""
+            """Start any scheduled network fault, for 20 s, when a checkout (PUT) is sent."""
             if self._next_put_fault and pending_request.request.method == "PUT":
                 self.set_network_fault(self._next_put_fault, 20)
                 self._next_put_fault = ""

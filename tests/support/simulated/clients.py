@@ -136,9 +136,11 @@ class SimulatedTransport:
             failure_kind = FailureKind.NO_TLS if self._has_tls else FailureKind.RESET
             exchange.fail(arrives_at, failure_kind, sent=False)
         else:
+            # The client detects that a request was sent from a change in this value.
             self.last_sent += 1
             if fault == "delay-requests":
                 arrives_at = computer.network_fault_until
+            # Both "delay-requests" and "drop-responses" lose the response.
             delivers_response = not fault
             simulation.requests_in_flight.append((arrives_at, exchange, delivers_response, server))
         return exchange
@@ -181,6 +183,7 @@ class ClientSimulation:
     """
 
     def __init__(self, directory, patch, rng, license_terms):
+        """Create the first server with ``license_terms``, and patch clients to run simulated."""
         self.publisher_key = PublisherKey.generate()
         self.servers = []
         self.servers_by_host = {}
@@ -216,6 +219,7 @@ class ClientSimulation:
                 self.publisher_key, vendor=server.vendor, servers=server_lines, features=features
             )
         )
+        # The first server defines the simulation's time. Later ones start at the current time.
         if self.servers:
             server.true_time_s = self.wall_s
         self.servers.append(server)

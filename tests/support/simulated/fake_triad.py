@@ -201,6 +201,7 @@ class InMemoryTriad:
         """Advance the virtual clock, delivering messages and firing node timers in time order."""
         deadline = self.now + seconds
         while True:
+            # Run whichever is due first: a node's timer or a scheduled (time, order, action).
             tick_at, tick_role = self._next_tick()
             due_at = self._scheduled[0][0] if self._scheduled else deadline
             if min(due_at, tick_at) >= deadline:
@@ -300,6 +301,7 @@ class InMemoryTriad:
         if host.node is None:
             return
         if host.paused:
+            # The queued event is dropped if the node restarts in the meantime.
             start_count = host.start_count
             host.backlog.append(
                 lambda: self._handle(role, event) if host.start_count == start_count else None
@@ -308,6 +310,7 @@ class InMemoryTriad:
         for effect in host.node.handle(event, self.clock(role)):
             self._apply_effect(role, host, effect)
         if host.node is not None:
+            # Convert the node's timer to simulation time. The 1e-9 guards against rounding down.
             self._next_tick_at[role] = (
                 self.now + max(0.0, (host.node.wake_at - self.clock(role)) / host.clock_rate) + 1e-9
             )

@@ -89,7 +89,10 @@ class SteppedMasterSearch:
         return [get_header(request, "After-Term") for request in requests]
 
     def respond(self, node, body, *, took_s=0.0, ip_addresses=(), **body_fields):
-        """Respond to the oldest pending request to ``node``, by default in term 7."""
+        """Respond to the oldest pending request to ``node``, by default in term 7.
+
+        ``took_s`` is the reported round-trip time. Node indexes above 2 repeat the three roles.
+        """
         body = sender_fields(role=ROLE_NAMES[node % 3]) | body | body_fields
         response = replace(
             make_http_response(body, status=body.get("status", 200)),

@@ -37,7 +37,7 @@ class SimulatedAdministrator:
         self.hostnames = ["127.0.0.1"]
         self.access_key = ""
         self._directory = directory
-        self._counter = count(2)
+        self._counter = count(2)  # for unique host names, access keys and modification times
         self.write_ini()
 
     def write_ini(self, text=None):

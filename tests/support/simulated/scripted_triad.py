@@ -570,6 +570,7 @@ class ScriptedTriad:
             ),
             **response.body,
         }
+        # Unless the script set a wait, report how long the request was parked.
         if "waited_s" in body and not body["waited_s"]:
             body["waited_s"] = now - entry.received_at
         return replace(response, body=body)
@@ -583,6 +584,7 @@ class ScriptedTriad:
         if outcome is None:
             return
         self.parked.remove(entry)
+        # Only the task that sent the request receives the outcome.
         for task in self.tasks:
             self.runner.complete_request(
                 task, entry.request, replace(outcome, after_s=outcome.after_s or RTT_S)

@@ -34,6 +34,7 @@ class SimulatedServer:
     """
 
     def __init__(self, directory, *lines, ttl_s=120.0):
+        """Write the license, and prepare an event loop whose context has a virtual clock."""
         self.true_time_s = START_S
         self.clock_offset_s = 0.0
         self._boot_time_s = START_S
@@ -95,6 +96,7 @@ class SimulatedServer:
         port = files.server.port
         self.node, self.admin = _create_node(self.settings, files, self._log, self._lock, port)
         self._node_task = asyncio.create_task(self.node.run())
+        # Run the periodic checks once: the probe of previous servers here, and `tick` below.
         await self.admin.previous_servers.poll()
         if not self.node.suspension_reason:
             await self.node.became_master.wait()

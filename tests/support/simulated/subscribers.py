@@ -107,7 +107,10 @@ class SimulatedApplication:
         self.process_events()
 
     def process_events(self):
-        """Run the event loop long enough for the ``acquire`` dialog and reminders to settle."""
+        """Simulate six turns of the GUI event loop, which is enough for the windows to settle.
+
+        The ``acquire`` dialog runs until it yields a lease. After that, the expiry reminder runs.
+        """
         for _ in range(6):
             if self.reminder is not None:
                 self.reminder.step()

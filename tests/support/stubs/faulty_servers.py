@@ -78,6 +78,7 @@ class StubServer:
     """
 
     def __init__(self, behavior: Behavior, *, host: str = "127.0.0.1", port: int = 0) -> None:
+        """Bind the port. Once started, the server calls ``behavior`` for each connection."""
         self._behavior = behavior
         self._listener = socket.create_server(
             (host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET, backlog=128

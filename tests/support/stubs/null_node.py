@@ -25,6 +25,7 @@ class NullLicenseServer:
     """A single-threaded server that grants, renews and checks in seats without counting them."""
 
     def __init__(self, host: str = "127.0.0.1") -> None:
+        """Listen on a free port, and prebuild the JSON that presents this node as master."""
         self._selector = selectors.DefaultSelector()
         self._listener = socket.create_server((host, 0), backlog=512)
         self._selector.register(self._listener, selectors.EVENT_READ)

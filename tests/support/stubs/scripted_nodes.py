@@ -142,6 +142,7 @@ class StubMaster:
         self.id_returned_response = build_response(b"410 Gone", body)
 
         self._ttl_field = b'"ttl_s":' + ttl_s
+        # If set, `fault` handles the requests whose target starts with `fault_prefix`.
         self.fault: faulty_servers.Behavior | None = None
         self.fault_prefix = "/"
         self.request_log: list[tuple[int, str, str]] = []

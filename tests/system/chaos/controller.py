@@ -91,6 +91,11 @@ class ChaosController(Generic[T]):
         warmup_s: tuple[float, float] = WARMUP_S,
         command_prefix: Sequence[str] = (),
     ) -> None:
+        """Store the settings, without starting anything.
+
+        ``kinds`` maps each kind of episode to its fault. One client process runs per item of
+        ``client_kinds``. ``warmup_s`` is the range of the random delay before each fault.
+        """
         self._seed = seed
         self._directory = directory
         self._faults = kinds

@@ -302,6 +302,7 @@ def failpoint_handover(episode: FakeTriadContext) -> None:
     """Crash the old or the new master during a handover from the secondary to the primary."""
     triad = episode.triad
     kill_old_master = episode.rng.random() < 0.5
+    # The note is the name of the failpoint at which the node crashes.
     node, episode.note = (
         (triad.secondary, "before_transfer")
         if kill_old_master
@@ -309,6 +310,7 @@ def failpoint_handover(episode: FakeTriadContext) -> None:
     )
     triad.primary.stop()
     episode.wait_until_master(triad.secondary)
+    # Restarting the primary starts the handover. Its own failpoint can only be set once it runs.
     if kill_old_master:
         node.fail_at(episode.note)
     episode.inject(triad.primary.restart)

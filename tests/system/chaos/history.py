@@ -114,7 +114,7 @@ def _apply_entry(checkout: CheckoutRecord, entry: HistoryEntry) -> None:
             checkout.count = entry["count"]
             if entry["until"]:
                 checkout.samples.append((entry["at"], entry["until"]))
-        case "reading":
+        case "reading":  # a periodic sample of when the held lease expires
             checkout.samples.append((entry["at"], entry["until"]))
         case "returning":
             checkout.checkin_started_at = entry["at"]
@@ -131,7 +131,8 @@ def _apply_entry(checkout: CheckoutRecord, entry: HistoryEntry) -> None:
 def to_operations(checkout: CheckoutRecord, fallback_id: str) -> list[Operation]:
     """Convert a checkout into grant, denial and check-in operations for the linearizability check.
 
-    A time of NEVER means that the event was not observed.
+    ``fallback_id`` identifies a checkout that got no lease. A time of NEVER means that the event
+    was not observed.
     """
     if checkout.is_denied:
         return [

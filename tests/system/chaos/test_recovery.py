@@ -19,6 +19,8 @@ def test_application_recovers_from_dns_tls_and_proxy_changes():
 
     After each group of changes, the running application must work as well as a fresh one.
     """
+    # Each step is a method name and its arguments. Servers, keys and proxies are numbered, and True
+    # also updates the clients' settings. The argument of check_recovery is a random seed.
     steps = [
         # Hold a seat on server 0 with a sync client, and another with an async client.
         ("redirect", "site", 0),

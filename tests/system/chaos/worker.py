@@ -176,7 +176,8 @@ def handle_commands(
 ) -> None:
     """Execute the controller's commands from stdin until ``exit`` or EOF.
 
-    ``go`` starts the checkout loops, and ``rest`` pauses them.
+    ``go`` starts the checkout loops, and ``rest`` pauses them. ``fork`` runs ``run_child`` in a
+    forked process, to check that the client is fork-safe.
     """
     children = ForkSafetyChecker(recorder, run_child)
     report_idle(gate)

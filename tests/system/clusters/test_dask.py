@@ -181,7 +181,10 @@ def test_restarted_and_closed_workers_release_seats(triad: FakeTriad) -> None:
 
 
 def test_seat_of_killed_worker_expires(triad: FakeTriad) -> None:
-    """The replacement worker takes a new seat, which unregistering the plugin releases."""
+    """A killed worker cannot check in, so its seat must expire.
+
+    Dask's replacement worker takes its own seat, which unregistering the plugin releases.
+    """
     from palclient.integrations.dask import SeatPlugin
 
     with dask_cluster(workers=1) as client:
@@ -320,7 +323,7 @@ def test_workers_release_seats_when_scheduler_is_lost(triad: FakeTriad, tmp_path
         start_module(triad, tmp_path, "dask", "worker", "--nthreads", "1", *common_args),
     ):
         client = DaskClient(scheduler_file=scheduler_file, timeout=60)
-        # A worker that loses the scheduler while it starts is killed by its nanny.
+        # Wait for start-up, since the nanny kills a worker that loses the scheduler before then.
         client.submit(get_worker_pid, 1).result()
         client.register_plugin(SeatPlugin(FEATURE, ttl=1))
         wait_until(lambda: seats_in_use(triad) == 1, "the worker has a seat")

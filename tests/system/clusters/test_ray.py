@@ -199,7 +199,7 @@ def test_only_newest_task_fails_renewal_when_budget_loses_seat(
     async def renew_after_losing_seat() -> list[bool]:
         """Lend two seats, shrink the pool to one, and return whether each task can still renew."""
         lender = ray.LenderActor(loan_s=30.0)
-        await lender.begin(FEATURE, 2, {})
+        await lender.begin(FEATURE, 2, {})  # two seats, with no other checkout arguments
         assignment_ids = [await lender.borrow(), await lender.borrow()]
         seat_pool.count = 1
         return [
@@ -279,7 +279,10 @@ class FlakyActorProxy:
         self.calls = Counter()
 
     def __getattr__(self, name):
-        """Return a remote method whose first ``failures`` calls fail, except for ``give_back``."""
+        """Return a remote method whose first ``failures`` calls fail.
+
+        ``give_back`` never fails, because the budget does not retry it.
+        """
 
         def remote(*arguments):
             from ray.exceptions import ActorUnavailableError

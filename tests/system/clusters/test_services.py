@@ -90,7 +90,7 @@ def run_celery(triad: FakeTriad, directory: Path) -> Iterator[PythonProcess]:
     environment = {"CELERY_CONFIG_MODULE": "celeryconfig"}
     with start_module(triad, directory, "celery", *command, **environment) as worker:
         with start_module(triad, directory, "call", **environment) as caller:
-            # The sum of the three results.
+            # The caller prints the sum of the three tasks' results once all have finished.
             caller.wait_for_line("14")
         yield worker
 

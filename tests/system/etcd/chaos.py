@@ -248,8 +248,9 @@ def run_episodes(directory, seed, kinds, *, is_fenced=True, use_server_keys=Fals
             directory,
             triad,
             KINDS | MANAGED_ETCD_KINDS,
-            # The controller derives the election time, one etcd lease, from this heartbeat.
+            # The controller takes 3.95 heartbeats as the election time, here one etcd lease.
             heartbeat_s=DEFAULT_LEASE_S / 3.95,
+            # This variable sets the clients' checkout timeout.
             command_prefix=["env", f"CHAOS_PATIENT_S={CLIENT_TIMEOUT_S}"],
         )
 

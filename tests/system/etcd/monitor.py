@@ -45,6 +45,7 @@ class TriadMonitor:
     """
 
     def __init__(self, nodes):
+        """Start two threads per server: one records its claims to be master, one borrows seats."""
         self.claims = []
         self._grants = []
         self._stop = threading.Event()
@@ -70,7 +71,10 @@ class TriadMonitor:
         return sorted({claim.term: claim for claim in reversed(self.claims[:])}.values())
 
     def collect_violations(self, send_to_master):
-        """Yield any split-brain or lost grant since the last call, and free the seats."""
+        """Yield a violation for each split brain or forgotten borrowed seat since the last call.
+
+        Then return the seats that the monitor borrowed.
+        """
         claims, self.claims = self.claims, []
         grants, self._grants = self._grants, []
         yield from find_split_brain(claims)

@@ -37,6 +37,7 @@ def test_all_servers_require_access_key_and_master_keys_take_effect(triad):
     with Client(standby_first, access_key=NEW_KEY) as client, client.checkout("F") as lease:
         # Replacing the keys everywhere rejects new checkouts, but not renewals.
         for path in key_files.values():
+            # Without a line break, this is a third key that matches neither.
             path.write_text(f"{OLD_KEY}{NEW_KEY}")
         assert tertiary.run_command("reread").returncode == 0
         wait_until(lambda: "differ" not in master.warnings(), "the warning clears")
@@ -44,7 +45,7 @@ def test_all_servers_require_access_key_and_master_keys_take_effect(triad):
         with pytest.raises(CheckoutDenied, match="not valid"):
             client.checkout("F")
 
-    # Access keys add no entry to the configuration digests in the status.
+    # Access keys add no entry to the three configuration digests in the status.
     assert len(master.status()["configuration"]) == 3
 
 

@@ -125,6 +125,7 @@ def test_mismatched_server_line_order_falls_back_to_alphabetical(triad):
         node.license_file.write_text(
             node.license_file.read_text().replace("FEATURE F", f"FEATURE {node.role}")
         )
+        # --node names the server's position in its own license.
         node.command[node.command.index("--node") + 1] = triad.nodes[listed_hosts.index(host)].role
         node.host = host
         node.port = 27000

@@ -230,12 +230,13 @@ def test_etcd_rejects_write_from_deposed_master(etcd, tmp_path):
     """Fencing does not depend on the master's clock or on its noticing that it was replaced."""
 
     async def write_before_and_after_losing_master_key(local_copy):
+        """Assert that a master's write succeeds, and fails once another server owns the key."""
         client = EtcdClient(etcd.urls, "/test/", timeout_s=10)
         session = EtcdSession(client)
-        replica = SeatTableReplica(client, local_copy, 60)
+        replica = SeatTableReplica(client, local_copy, 60)  # the tombstone TTL, in seconds
         try:
             # Become the master of term 1, with an empty seat table.
-            await session.renew(60)
+            await session.renew(60)  # obtains a 60 s etcd lease
             lineage = SeatTableLineage().with_new_term(1, [], time.time(), SeatTableLineage().meta)
             assert await session.acquire_master_key("old", SeatTableLineage(), lineage)
             replica.cache = SeatTableCache()

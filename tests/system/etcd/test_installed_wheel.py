@@ -17,6 +17,7 @@ with palclient.checkout("F") as lease:
 
 
 def test_installed_application_keeps_seat_through_failover(wheel, tmp_path):
+    """The application and the servers run from the wheel, installed with its server extra."""
     installed = install_wheel(wheel, frozenset({"", "server"}), tmp_path)
     with ManagedEtcdTriad(tmp_path, program=("-I", "-m", "palserver")) as triad:
         for node in triad.nodes:

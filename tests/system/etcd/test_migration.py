@@ -112,13 +112,16 @@ def test_new_servers_wait_for_standalone_server_to_join(triad, line):
 
 
 def test_new_servers_wait_for_lost_state_until_restarted(triad):
-    """The old server joins without its state. Restarting the new servers abandons its seats."""
+    """If the old server has lost its seat table, the triad waits for it until restarted.
+
+    Restarting the new servers abandons the lost seats.
+    """
     migration = StandaloneToTriadMigration(triad)
     migration.start_with_grants()
     for node in migration.new_nodes:
         node.restart()
         wait_for_logged_warning(node, "triad is waiting for")
-    # The old server loses its state directory, so it too waits for the seats that it had.
+    # The old server joins without its state directory, so it even waits for its own seat table.
     migration.node.stop()
     migration.node.state_dir.rename(migration.node.directory / "forgotten")
     migration.join_triad()

@@ -49,6 +49,7 @@ def make_standalone(triad, node):
     lines = [f"SERVER {node.host} INTERNET={node.host} {node.port}", f"VENDOR {triad.vendor}"]
     feature = f"FEATURE F {triad.vendor} 1.0 permanent 5 BORROW SIGN=0123ABCD"
     node.license_file.write_text("\n".join([*lines, feature, ""]))
+    # Drop --node and the triad's other flags, which follow it.
     node.command = command[: command.index("--node")]
 
     def restore_triad_license():
@@ -232,9 +233,10 @@ def test_restarted_peers_stay_suspended_while_standalone_server_runs(triad, line
 
 
 def test_standalone_server_ignores_its_stale_master_key_in_etcd(triad):
-    """The master stops last, so etcd has no quorum to delete its master key.
+    """A triad's master that now runs standalone must keep serving when its peers restart.
 
-    When the peers return, that key must not be mistaken for a triad that is still serving.
+    It stopped last, so etcd had no quorum to delete its master key. That key must not be mistaken
+    for a triad that is still serving.
     """
     triad.start()
     wait_until_healthy(triad)

@@ -109,7 +109,11 @@ def test_etcd_without_ed25519_support_is_explained_in_status(keyed_triad):
 
 
 def test_dead_standby_is_reported_and_ignores_empty_database_on_restart(triad):
-    """``sqlite3 seats.db .backup`` creates an empty seats.db, which must not be imported."""
+    """The master warns while a standby is down, and its restart changes no seats.
+
+    Backing up a missing seats.db with ``sqlite3`` leaves an empty file, which the standby must not
+    import as a standalone server's seat table.
+    """
     master = triad.start()
     triad.checkout(for_s=3600)
     standby = triad.nodes[2]

@@ -43,6 +43,7 @@ class RollingUpgrade:
         lease = self.lease
         master = triad.wait_until_serving()
         term = master.status()["term"]
+        # Check the grants of previous masters, which have lower terms.
         assert_grants_preserved(triad, *(grant for grant in self.grants if grant["term"] < term))
 
         # Add one held and one borrowed seat for the next call to check.

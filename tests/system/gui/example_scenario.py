@@ -51,7 +51,7 @@ def _buy_license(dialog, services):
     dialog.save_screenshot("1-purchase")
     dialog.wait_for_value("opened_urls", [f"https://shop.example/buy?computer={computer_id}"])
     dialog.press_keys("Escape")
-    # Wait until the application's main window is running.
+    # Wait until the main window is running: its title is set (Tk), or it has a lease (Qt).
     dialog.wait_for_value(
         "root.title()" if dialog.toolkit == "Tk" else "editor.lease and 'Sketch'", "Sketch"
     )
@@ -66,7 +66,7 @@ def _buy_license(dialog, services):
     dialog.wait_for_text("key was not recognized")
     dialog.save_screenshot("3-wrong-key")
 
-    # Clear the field, and enter the key of a real order.
+    # Clear the field, and enter the key that the shop issues for order 17.
     dialog.press_keys("Home", "shift+End", "BackSpace")
     dialog.submit_text(services.shop.sell("17", "Müller & Söhne"))
     dialog.wait_for_text("Thank you", "Müller & Söhne")

@@ -279,6 +279,7 @@ class DialogDriver:
         """Select ``path`` in the open file chooser, after the application has run ``run_first``."""
         search = ("search", "--sync", "--onlyvisible", "--name", "^Choose license file$")
         self._run("xdotool", *search, "windowfocus", "--sync")
+        # Wait until the license dialog has lost the focus to the chooser.
         while self.snapshot["focus"] is not None:
             self._read_snapshot()
         # This also shows that the chooser does not block other threads, such as the one that reads

@@ -309,6 +309,7 @@ def test_tk_error_text_is_light_red_on_dark_theme(start_application):
 def test_dialog_shows_valid_logo_and_warns_about_truncated_one(
     start_application, user_environment, tmp_path, is_valid
 ):
+    # ImageMagick's `import` takes the screenshot, which is searched for a run of the icon's color.
     require_gui(None, "import")
     png = draw_box(8, "#123456", [])
     (path := tmp_path / "logo.png").write_bytes(png if is_valid else png[:60])
@@ -354,9 +355,9 @@ if "BINDING" == "PySide6":
 def test_acquire_creates_qapplication_and_explains_conflict_with_second(
     toolkit, server, user_environment
 ):
-    """The child calls ``acquire`` without a QApplication, and can then create widgets.
+    """``acquire`` creates a missing QApplication, which the application can then use for widgets.
 
-    Only on PySide6 does it go on to create a second QApplication, which fails with advice.
+    On PySide6, the child also creates a second one, so it must exit with 1 and print advice.
     """
     require_gui(toolkit)
     program = LATE_QAPPLICATION_PROGRAM.replace("BINDING", toolkit)

@@ -42,6 +42,7 @@ application.exec()
 def test_seat_survives_failover_and_is_released_on_sigterm(
     toolkit, wheel, user_environment, tmp_path
 ):
+    # Run the application and the triad from the installed wheel, with this environment's Qt.
     virtualenv = install_wheel(wheel, frozenset({"", "server"}), tmp_path)
     (virtualenv.site_packages / toolkit).symlink_to(
         find_spec(toolkit).submodule_search_locations[0]
@@ -56,6 +57,7 @@ def test_seat_survives_failover_and_is_released_on_sigterm(
         wait_until_healthy(triad)
 
         command = (str(python), "-I", str(script), json.dumps({"feature": "F"}))
+        # EXEC_PROGRAM replaces the child with the virtual environment's Python.
         with PythonProcess(EXEC_PROGRAM, *command, environment=user_environment) as child:
             dialog = DialogDriver(child, toolkit, user_environment)
             dialog.wait_for_text("Enter your license server")

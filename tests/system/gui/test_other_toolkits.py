@@ -38,6 +38,7 @@ def find_example(snippet):
 
 
 def test_acquire_example_destroys_tk_root_before_application_starts(server, user_environment):
+    """The guide's example for other toolkits uses the Tk dialog, and must leave no Tk root."""
     require_gui("tkinter", "xdotool")
     server.write_license(SKETCH="permanent 1")
     server.start()

@@ -28,7 +28,10 @@ runpy.run_path("sketch.py", run_name="__main__")
 def test_publisher_guide_covers_trial_purchase_subscription_and_server(
     user_environment, tmp_path, monkeypatch
 ):
-    """The guide starts its application four times. Each run prints "<source> until <date>"."""
+    """Following the publisher guide must license its application in each of the four ways.
+
+    The guide starts the application once for each, and it prints "<source> until <date>".
+    """
     require_gui("tkinter", "xdotool")
     environment = user_environment | {
         "NO_PROXY": "127.0.0.1",
@@ -61,9 +64,9 @@ def test_publisher_guide_covers_trial_purchase_subscription_and_server(
     license_reports = []
 
     def run_application(_name):
-        """Run the guide's application with the next user step, and return the line it prints.
+        """Run the guide's application, perform the next of ``steps``, and return its output.
 
-        Also record that line, "<source> until <date>", as the license source and the days left.
+        The output is "<source> until <date>". Add the source and days left to ``license_reports``.
         """
         with PythonProcess(GUIDE_PROGRAM, '{"parent": "none"}', environment=environment) as child:
             dialog = DialogDriver(child, "Tk", user_environment)
