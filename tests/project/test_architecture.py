@@ -318,6 +318,7 @@ def find_side_effects(module: SourceModule, allowed_packages: tuple[str, ...]) -
 def test_pure_packages_have_no_side_effects(package: str) -> None:
     """Decision logic must not use sockets, files, clocks, threads, random numbers or logging."""
     root = package.partition(".")[0]
+    # Each root may import its own pure packages, and fakeserver also those of palserver.
     importable_roots = (root, "palserver") if root == "fakeserver" else (root,)
     allowed_packages = SHARED_PURE_MODULES + tuple(
         prefix for prefix in PURE_PACKAGES if prefix.startswith(importable_roots)
@@ -343,6 +344,7 @@ def test_only_io_modules_import_sockets_threads_or_clocks() -> None:
     for module in sdk_modules():
         if any(is_in_package(module.name, prefix) for prefix in IO_PACKAGES):
             continue
+        # The exceptions for this module: the names that it may use from each impure module.
         allowed = ALLOWED_IMPORTS.get(module.name, {})
         for statement in runtime_imports(module.tree):
             used_names = set(statement.names) or accessed_attributes(module, statement.module)
@@ -402,6 +404,7 @@ def test_only_lease_table_modifies_lease_records() -> None:
     mutators = {method.__name__ for method in methods}
     violations = []
     for module in (*parse_package("palclient"), *parse_package("fakeserver")):
+        # Skip the owners, and modules that never mention a record.
         if module.name in owners or not re.search(r"LeaseRecord|\b_?record\b", module.text):
             continue
         for node in module.nodes:
@@ -410,6 +413,7 @@ def test_only_lease_table_modifies_lease_records() -> None:
                 is_record = last_name(node.value).lstrip("_") == "record"
                 assigns_field = not isinstance(node.ctx, ast.Load) and node.attr in guarded_fields
                 may_be_record = is_record or "LeaseRecord" in module.text
+                # Flag an assignment to a guarded field, or the use of a mutating method.
                 if (assigns_field and may_be_record) or (is_record and node.attr in mutators):
                     violations.append(module.format_violation(node, f"changes {dotted_name(node)}"))
     assert_no_violations(violations, "Add a method to LeaseTable")
@@ -700,6 +704,7 @@ def test_regular_expressions_have_no_possessive_groups() -> None:
         for package in ("palclient", "palserver", "fakeserver")
         for path in sorted((ROOT / package).rglob("*.py"))
         for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), 1)
+        # Find ")", a quantifier and "+", outside comments, on lines that may hold a pattern.
         if re.search(r"\)(?:[*+?]|\{[0-9,]+\})\+", line.partition("  #")[0])
         and ("re." in line or 'r"' in line or "r'" in line)
     ]

@@ -147,6 +147,7 @@ def test_attributes_named_in_getattr_and_hasattr_exist():
     missing = []
     for path in list_python_files(*PACKAGES):
         for owner, name in list_attribute_lookups(path):
+            # Skip names defined elsewhere: known ones, dunders, constants and those of the stdlib.
             is_external = name in FOREIGN_ATTRIBUTES or name.startswith("__") or name.isupper()
             if is_external or owner in {"os", "sys", "socket", "signal", "ssl", "time", "select"}:
                 continue
@@ -164,6 +165,7 @@ def test_attributes_used_in_console_templates_exist():
     """
     templates = sorted((ROOT / "palserver").rglob("*.html"))
     assert templates
+    # Jinja also resolves `x.name` as a dict key, so collect constants and keyword arguments.
     keys = {
         node.arg if isinstance(node, ast.keyword) else node.value
         for path in list_python_files("palserver")
@@ -177,6 +179,7 @@ def test_attributes_used_in_console_templates_exist():
         for node in jinja2.Environment(autoescape=True)
         .parse(read_source(path))
         .find_all(jinja2.nodes.Getattr)
+        # `loop` is Jinja's own variable.
         if node.attr not in known and getattr(node.node, "name", "") != "loop"
     ]
     assert not missing, f"Update these attribute names in the templates: {missing}"

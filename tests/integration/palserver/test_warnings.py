@@ -65,6 +65,7 @@ def test_server_warns_while_files_on_disk_are_invalid_or_need_restart(
     server, run_command, run_lint
 ):
     """The warning appears and clears without a reread. All commands report the same error."""
+    # "USR" is a typo that makes the options file invalid.
     server.start().options_file.write_text("EXCLUDE F USR bob\n")
     wait_until(
         lambda: f"{server.options_file.name}, line 1" in read_warnings(server), "the warning"
@@ -83,7 +84,7 @@ def test_server_warns_while_files_on_disk_are_invalid_or_need_restart(
 
     server.options_file.write_text("EXCLUDE F USER bob\n")
     wait_until(lambda: not read_warnings(server), "the warning clears")
-    # A new port cannot be applied by a reread.
+    # A new port needs a restart, so its warning outlasts repeated rereads.
     valid_license = server.license_file.read_text()
     server.license_file.write_text(valid_license.replace(f"ANY {server.port}", "ANY 9"))
     assert [run_command("reread").exit_code, run_command("reread").exit_code] == [0, 0]
@@ -123,6 +124,7 @@ def test_repeated_options_flag_uses_last_file_and_warns(server, run_lint, tmp_pa
     assert "first.opt is ignored" in run_lint(server.license_file, *flags).output
     assert "first.opt is ignored" in read_warnings(server.start(*flags))
 
+    # Repeated --license flags accumulate, unlike --options.
     arguments = list(map(str, ["--license", server.license_file, "--license", tmp_path, *flags]))
     settings = run.load_settings(
         server_cli._parse_args(["run", *arguments, "--state-dir", str(tmp_path)])

@@ -29,7 +29,7 @@ def server(tmp_path):
     ],
 )
 def test_exception_in_log_or_history_writer_does_not_block_checkouts(server, owner, function):
-    server.start(clock_offset_s=0)
+    server.start(clock_offset_s=0)  # Any offset enables `exec_python`.
     # Make the given function raise inside the server process.
     target = f"__import__('pkgutil').resolve_name('palserver.{owner}')"
     server.exec_python(f"{target}.{function} = lambda *_, **__: 1 / 0")

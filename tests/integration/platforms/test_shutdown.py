@@ -102,13 +102,14 @@ def test_ctrl_break_terminates_process_blocked_on_lock_and_releases_seat(triad):
 @pytest.mark.parametrize("is_exec", [False, True])
 @pytest.mark.parametrize("event", [events.CLOSE, events.SHUTDOWN, "logoff"])
 def test_seat_is_released_on_console_close_shutdown_or_logoff(triad, event, is_exec):
+    # The seat is held by `palclient exec` around this command, or by an application.
     command = ["--", sys.executable, "-c", "import sys; print('ready'); sys.stdin.read()"]
     exec_arguments = ["exec", "X", "--servers", triad.servername, "--timeout", "45", *command]
     with (
         PythonProcess("palclient", *exec_arguments, module=True)
         if is_exec
         else start_seat_holder(triad) as child,
-        child.process.stdin,
+        child.process.stdin,  # Closing it ends the command that outlives `exec`.
     ):
         child.wait_for_line("ready")
         # A cancelled logoff must not release the seat.

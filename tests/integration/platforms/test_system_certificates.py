@@ -32,6 +32,7 @@ def test_every_reconnect_passes_certificate_chain_to_system_verifier(triad, monk
     with Client(f"{triad.tertiary.port}@localhost", tls=True) as client:
         for _ in range(3):
             assert client.status(timeout=WAIT_TIMEOUT_S).nodes[0].reachable
+            # Drop the connection, so that the next request needs a new handshake.
             triad.tertiary.down()
             triad.tertiary.heal()
     assert len(chains) >= 3

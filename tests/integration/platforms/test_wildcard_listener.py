@@ -24,6 +24,7 @@ def default_ports(monkeypatch):
     """Two default ports. Another server listens on the first, but it can still be bound."""
     bind = socket.socket.bind
 
+    # Imitate macOS, where such a bind succeeds, and palserver must probe for the other server.
     def bind_shared(self, address):
         self.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         bind(self, address)

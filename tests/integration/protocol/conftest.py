@@ -24,7 +24,7 @@ def fakeserver(directory):
             ProtocolClient(triad.wait_until_serving(WAIT_TIMEOUT_S).port),
             ProtocolClient(triad.tertiary.port),
         )
-        # The tests must not have caused a failover or a crash.
+        # The tests must not have caused a failover, or a crash (`last_words` is its message).
         assert triad.wait_for_master(WAIT_TIMEOUT_S) is triad.primary
         assert [node.last_words for node in triad.nodes] == [""] * 3
 

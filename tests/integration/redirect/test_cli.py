@@ -868,6 +868,7 @@ def test_zipapp_runs_commands_without_installed_packages(
     path = redirect_cli.write_ini()
 
     def run_zipapp(*arguments: str) -> subprocess.CompletedProcess[str]:
+        """Run the archive in an isolated Python (-I) without site-packages (-S)."""
         command = [sys.executable, "-I", "-S", "one.pyz", *arguments]
         return subprocess.run(
             command,

@@ -105,6 +105,7 @@ def count_redirected(ini_tree: Path) -> int:
             assert content in {old_content(number), new_content(number)}, path
             is_redirected.append(content == new_content(number))
         else:
+            # Only temporary files may be left beside them.
             assert path.is_dir() or path.name.startswith(".palclient-")
     assert len(is_redirected) in {FILE_COUNT, LARGE_FILE_COUNT}
     return sum(is_redirected)
@@ -163,6 +164,7 @@ def test_next_run_cleans_up_and_reports_interrupted_run(
     )
     changed = count_redirected(ini_tree)
     undo_hint = f"--undo {journal}"
+    # 130 is ExitCode.INTERRUPTED: Ctrl-C stopped the run before it finished.
     if signum is not SIGKILL and first_run.returncode == 130:
         assert f" {changed} changed, " in first_run.stdout
         assert undo_hint in first_run.stdout
@@ -182,6 +184,7 @@ def test_next_run_cleans_up_and_reports_interrupted_run(
     else:
         assert not unfinished
 
+    # --journals lists earlier runs, and needs no path.
     paths = [] if "--journals" in next_options else [str(ini_tree)]
     next_run = run_script(CLI_SCRIPT, *next_options, *paths, home=tmp_path)
     assert not find_temp_files(ini_tree)

@@ -301,6 +301,7 @@ def test_cancelled_request_leaks_no_connection_or_task(
             await async_wait_until(
                 lambda: count_open_connections(transport) == 0 and len(asyncio.all_tasks()) == 1
             )
+            # If the request reached the server, let it see the disconnect before it stops.
             server.client_disconnected.wait(TIMEOUT_S if server.request_received.is_set() else 0)
 
     run_with_leak_check(scenario)
@@ -349,6 +350,7 @@ def test_other_thread_can_wake_flow_before_and_during_wait() -> None:
         return monotonic() - deadline
 
     async def scenario(transport: DefaultTransport) -> None:
+        """Check that each ``wake`` from another thread ends exactly one of the flow's waits."""
         runner = AsyncioFlowRunner(flow(), transport)
         # Wake the flow once before it starts, and once while it is in its second wait.
         await asyncio.to_thread(runner.wake)
@@ -398,6 +400,7 @@ def test_callback_queue_delivers_in_order_on_loop_and_drops_oldest() -> None:
 def test_events_queued_without_loop_are_delivered_on_next_loop() -> None:
     """The renewal thread emits events before the first ``asyncio.run`` and between two of them."""
     received: list[int] = []
+    # A dropped event would clear `received`, and so fail the test.
     callback_queue = LoopCallbackQueue(received.append, received.clear)
 
     async def attach_loop() -> None:
@@ -469,6 +472,7 @@ def test_custom_async_transport_runs_on_its_loop_and_fails_after_loop_closes() -
     wakeup = ThreadWaker()
 
     async def scenario() -> None:
+        # The first request binds the transport to this loop. Another thread starts the second.
         await run(single_request_flow(make_request(27000)), transport)
         exchange = transport.exchange(make_request(27000), wakeup)
         await asyncio.to_thread(exchange.advance, monotonic())

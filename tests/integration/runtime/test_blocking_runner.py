@@ -142,6 +142,7 @@ def test_requests_of_one_flow_run_concurrently(transport: DefaultTransport) -> N
             for _ in range(3):
                 assert isinstance(event, HttpResponse)
                 completed_ids.add(event.request_id)
+                # Wait for the next response. After the last one, resume immediately.
                 event = yield FlowStep(wake_at=monotonic() if len(completed_ids) == 3 else None)
             return completed_ids
 
@@ -313,7 +314,7 @@ def test_unresponsive_server_does_not_delay_other_scheduled_flows(
                     single_request_flow(lambda n=n: request_to(healthy_server, n)), recorder
                 )  # type: ignore[misc]
             assert sorted(result.request_id for result, _ in recorder.wait()) == list(range(50))
-        assert recorder.thread_names == {"the-loop"}
+        assert recorder.thread_names == {"the-loop"}  # the scheduler's thread
 
         # Stopping the scheduler has aborted the flow that was still waiting.
         [(result, error)] = hung_recorder.wait()

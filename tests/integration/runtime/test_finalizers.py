@@ -83,6 +83,7 @@ def test_checkin_from_finalizer_at_any_line_neither_deadlocks_nor_leaks(
     """
     # Shorten the time that a finalizer waits for another thread to perform its check-in.
     monkeypatch.setattr("palclient.runtime.reentry.HAND_OFF_S", 0.01)
+    # Each traced line uses up one lease.
     leases = [client.checkout("X") for _ in range(900)]
     lease_ids = {lease.id for lease in leases}
     visited_lines = set()
@@ -126,6 +127,7 @@ def test_checkin_from_finalizer_at_any_line_neither_deadlocks_nor_leaks(
 
     finalized_ids = lease_ids - {lease.id for lease in leases}
     try:
+        # Guard against a vacuous pass.
         assert len(finalized_ids) > 100
         confirmations = [was_checkin_confirmed(checkin_log, lease_id) for lease_id in finalized_ids]
         # A finalizer on a background thread must never wait for the server.
@@ -227,6 +229,7 @@ def test_checkin_in_signal_handler_unblocks_wait_lost(client, checkin_log, inter
 @pytest.mark.parametrize("line_index", range(6))
 def test_close_during_request_submission_releases_seat(client, servername, monkeypatch, line_index):
     """A trace function imitates a signal handler that calls ``close`` inside ``submit``."""
+    # Shorten the handler's wait for the check-in, but give the check-in itself ample time.
     monkeypatch.setattr("palclient.runtime.reentry.HAND_OFF_S", 0.05)
     monkeypatch.setattr("palclient.client.sessions.session.CHECKIN_TIMEOUT_S", WAIT_TIMEOUT_S)
     closing_client = Client(servername, timeout=WAIT_TIMEOUT_S)

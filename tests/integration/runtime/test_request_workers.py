@@ -57,9 +57,11 @@ def test_many_blocked_checkouts_use_few_threads_and_do_not_delay_renewal():
 
             allow_checkouts.clear()
             checkouts = asyncio.gather(*(client.checkout("X") for _ in range(1000)))
+            # Let the checkouts start.
             await asyncio.sleep(0)
             lease._session.leases.make_all_due(0)  # force a renewal
             wait_until(lambda: client.counters.renewals, "the lease is renewed")
+            # Allow two extra threads, since renewals have their own executor.
             assert len(request_threads() - existing_threads) <= workers.THREADS_PER_NODE + 2
 
             allow_checkouts.set()
@@ -83,7 +85,7 @@ def test_idle_worker_exits_but_its_connection_is_reused(monkeypatch):
 
 @pytest.mark.slow
 def test_checkouts_queued_for_worker_all_raise_no_quorum():
-    """Time spent waiting for a worker must shorten the long poll, or the request would time out."""
+    """A queued checkout must subtract its wait from its long poll, to get a response in time."""
 
     async def main():
         async with AsyncClient(triad.servername, timeout=3.2) as client:

@@ -208,6 +208,7 @@ def test_running_client_reclaims_seat_with_rotated_key_from_ini(
             server.kill()
             server.start("--access-keys", keys_file)
 
+            # touch() returns None, so each poll reports activity and then checks the lease.
             wait_until(lambda: lease.touch() or lease.valid, "the seat is reclaimed")
             lease.checkin()
 
@@ -260,4 +261,5 @@ def test_malformed_key_is_only_warning_unless_server_requires_key(server, tmp_pa
         for call in (lambda: client.checkout("F"), client.usage):
             with pytest.raises(CheckoutDenied, match="line 3: LICENSE_ACCESS_KEY is") as caught:
                 call()
+            # The error must not reveal the key, which contains "-secret-".
             assert "-secret-" not in str(caught.value)

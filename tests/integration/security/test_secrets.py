@@ -24,8 +24,9 @@ def collect_secrets(triad: FakeTriad, key_file: Path) -> dict[str, str]:
     for node in triad.nodes:
         credentials = node._process.settings.credentials
         secrets |= {"triad": credentials.secret, f"key of {node.role}": credentials.signing_key}
+        # This file has the TLS private key, followed by the certificate.
         pem = Path(credentials.certificate).read_text("ascii")
-        # One base64 line of the first PEM block is enough to detect a leak.
+        # One base64 line of that key is enough to detect a leak.
         secrets[f"certificate of {node.role}"] = pem.split("-----")[2].strip().splitlines()[1]
     assert all(len(secret) >= 32 for secret in secrets.values())
     return secrets

@@ -514,9 +514,10 @@ def make_package_license():
 
 
 def test_only_signed_package_terms_apply():
-    """The signed license allows (2 + 1 overdraft) * 2 = 6 seats of X, with vendor string "trial".
+    """The lowercase attributes are added after signing, and must be ignored.
 
-    The lowercase attributes are added after signing, and must be ignored.
+    The signed terms allow three packages (2 + 1 overdraft) of two X each, with vendor string
+    "trial".
     """
     text = make_package_license().replace(" OVERDRAFT", " overdraft=9 vendor_string=pro OVERDRAFT")
     with verifying_client(SigningStubMaster(text)) as client:

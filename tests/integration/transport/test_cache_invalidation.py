@@ -136,6 +136,7 @@ def test_response_from_wrong_service_triggers_new_dns_lookup(
     )
     # Make the stub the default resolver.
     monkeypatch.setattr(DefaultTransport.__init__, "__defaults__", (dns, None, None))
+    # An unsigned response is wrong only for a client that verifies signatures.
     keys = [PublisherKey.generate().public] if response_kind == "unsigned" else []
 
     async def maybe_await(result):
@@ -157,12 +158,12 @@ def test_response_from_wrong_service_triggers_new_dns_lookup(
 
 
 def test_connection_discarded_while_in_use_does_not_return_to_pool(exit_stack):
-    """A response proves to be from the wrong service after another request took its connection."""
+    """One request discards its connection after a second has already taken it from the pool."""
     server = exit_stack.enter_context(faulty_servers.StubServer(faulty_servers.responds_ok))
     transport = make_transport(exit_stack)
     response = expect_response(transport, make_request(server.port))
     key = ("127.0.0.1", server.port)
-    # Act as that other request.
+    # Act as the second request.
     connection = transport.connections.acquire_idle(key, monotonic())
 
     response.discard_connection()
@@ -206,6 +207,7 @@ def test_only_renewals_reuse_connection_idle_for_over_30_s(
 
     expect_response(transport, make_request(server.port))
     clock.now += idle_s
+    # A long timeout keeps the deadline well ahead of the advanced clock.
     expect_response(transport, make_request(server.port, response_timeout_s=100))
     assert len(server.connections) == expected_connections
 
@@ -379,6 +381,7 @@ def test_system_certificates_are_reloaded_after_verification_failure(
 ):
     port, authority = tls_server
     path = str(tmp_path / "system.pem")
+    # Without truststore, OpenSSL reads the system's certificates from SSL_CERT_FILE.
     monkeypatch.setitem(sys.modules, "truststore", None)
     monkeypatch.setenv("SSL_CERT_FILE", path)
     # The transport loads an unrelated CA. The server's CA is installed only afterwards.
@@ -413,8 +416,10 @@ def test_system_proxy_setting_is_reloaded_after_failure(
         faulty_servers.StubServer(responds_with(WRONG_SERVICE_RESPONSES["gateway"]))
     )
     closed_port = exit_stack.enter_context(faulty_servers.closed_port())
+    # Initially, the system has no proxy, a dead one, or a gateway that responds with 502.
     ports = {"dead": closed_port, "gateway": gateway.port}
     system_setting = {"http": f"127.0.0.1:{ports[initial_proxy]}"} if initial_proxy in ports else {}
+    # Make `system_setting` the only source of proxies, in place of the Windows registry.
     monkeypatch.setattr(urllib.request, "getproxies_environment", dict)
     for name, stub in (
         ("getproxies_registry", system_setting.copy),

@@ -31,7 +31,7 @@ def standby(role, *, takes_over=False, problem="not-master", **overrides):
     """Return a stub server behavior that reports its status, and rejects all other requests.
 
     With ``takes_over``, it becomes the master on the first long poll (a request that waits for an
-    election). ``overrides`` replaces fields of the status.
+    election). ``problem`` names its error response, and ``overrides`` replaces status fields.
     """
     master = "primary" if problem == "not-master" else None
     status = {**MASTER_STATUS, "role": role, "state": "standby", "master": master, **overrides}
@@ -128,6 +128,7 @@ def test_new_connections_go_straight_to_master(start_servers):
         connection.send(MASTER.respond(connection.read_request()))
 
     servername, servers = start_servers({ADDRESS_1: standby("tertiary"), ADDRESS_2: respond_once})
+    # A long delay before trying the next address keeps a busy machine from adding requests.
     with Client(servername, retry=LONG_STAGGER) as client:
         for _ in range(3):
             client.checkout("F", timeout=TIMEOUT_S).checkin()

@@ -320,6 +320,7 @@ def test_drop_connections_closes_active_connection_after_its_response(
         advance_until(exchange, server.request_received.is_set)
         transport.drop_connections()
         may_respond.set()
+        # With a condition that is never true, this runs until the request finishes.
         assert isinstance(advance_until(exchange, lambda: False), HttpResponse)
         wait_until_connections_closed(transport)
 

@@ -40,6 +40,7 @@ def render_error_number_table():
     }
     for reason in CLIENT_ERRORS:
         errors_by_reason[reason] = ("ProtocolError", "Compare the client and server versions.")
+    # Unlike the other client errors, users normally see this one as a lost lease.
     errors_by_reason["id-returned"] = (
         "LeaseLost",
         (

@@ -226,6 +226,7 @@ def test_examples_on_protocol_page_conform_to_spec() -> None:
 
 def parse_http_examples(block: str) -> Iterator[tuple[str, Any, tuple[tuple[str, str], ...]]]:
     """Yield (request line or status, JSON body, headers) for each HTTP message in a code block."""
+    # A message starts with a request line or a status code, at the margin or after two spaces.
     start_lines = list(
         re.finditer(
             r"(?:^|(?<=  ))((?:GET|PUT|POST|DELETE) /v1/\S+|\d{3}(?= ))", block, flags=re.MULTILINE
@@ -803,6 +804,7 @@ class ValidatingClient:
         token = self.triad.submit(role, encoded)
         self.triad.advance(wait_s)
         response = self.triad.responses[token]
+        # Serialize the node's response as HTTP, and validate that against the spec.
         wire_response = server_wire.write_reply(response.status, response.body)
         content_type = dict(wire_response.headers)[b"content-type"].decode()
         errors = response_schema_errors(
@@ -813,6 +815,7 @@ class ValidatingClient:
             json.loads(wire_response.body),
         )
         assert errors == [], "Fix the response, or update openapi.yaml."
+        # Record the status, so that the test can check which ones it has covered.
         _, operation = find_operation(encoded.method, encoded.target)
         self.observed_statuses.add((operation["operationId"], wire_response.status))
         return protocol.decode(

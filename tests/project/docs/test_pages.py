@@ -111,7 +111,10 @@ def test_python_examples_run_and_print_documented_output(
 
 
 def run_python_example(block: CodeBlock, triad: FakeTriad, parent: Path) -> None:
-    """Run a Python block in a new directory, and check its output. Ignore other languages."""
+    """Run a Python block in a new directory, and check its output. Ignore other languages.
+
+    A block that imports pytest runs as a test module. Any other runs as a script, after PRELUDE.
+    """
     if block.kind != "python":
         return
     directory = parent / block.location.partition(":")[2]
@@ -161,8 +164,10 @@ def test_example_discovery_finds_known_pages() -> None:
 
 
 def test_every_code_block_is_run_or_has_skip_reason() -> None:
+    """No Python or shell example in the docs may go untested without a stated reason."""
     unskipped: list[CodeBlock] = []
     for path in PAGES:
+        # Collect the blocks that would run, without running them.
         run_blocks(path, unskipped.append)
         text = path.read_text("utf-8")
         assert not re.search(r"^ +```", text, re.MULTILINE), (
@@ -292,10 +297,12 @@ def documented_parameters(text: str) -> list[tuple[str, Any]]:
     function = ast.parse(f"def _{text.partition(' ->')[0]}: ...").body[0]
     assert isinstance(function, ast.FunctionDef)
     arguments = function.args
+    # Pad with None for the leading parameters, which have no default.
     positional = [None] * (len(arguments.args) - len(arguments.defaults)) + list(arguments.defaults)
     pairs = zip(
         [*arguments.args, *arguments.kwonlyargs], [*positional, *arguments.kw_defaults], strict=True
     )
+    # The names that a documented default may refer to.
     names = vars(fakeserver) | {"RetryPolicy": palclient.RetryPolicy}
 
     def evaluate(default: ast.expr) -> Any:

@@ -430,8 +430,8 @@ def test_activation_client_trusts_system_certificate_store(shop, monkeypatch, ha
         activation_url = http_url.replace("http:", "https:")
         with pytest.raises(httpx.ConnectError, match="CERTIFICATE_VERIFY_FAILED"):
             activation.activate(key, COMPUTER_A, activation_url)
-        # Add the CA to a stub system store. httpx honors SSL_CERT_FILE, so that would prove
-        # nothing.
+        # Add the CA to a stub system store. SSL_CERT_FILE would prove nothing, since httpx reads
+        # it too. truststore loads the default paths if `cafile` has any nonempty value.
         store = ssl.get_default_verify_paths()._replace(cafile="the system's")
         monkeypatch.setattr(ssl, "get_default_verify_paths", lambda: store)
         ca_pem = company_ca.cert_pem.bytes().decode()

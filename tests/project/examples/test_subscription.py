@@ -44,6 +44,7 @@ class SimulatedSubscriber:
         self._uuids = {}
         self.laptop = "old"
         self.is_online = True
+        # The shop follows the simulated date, and each laptop has its own computer ID.
         monkeypatch.setattr(example, "_today", read_today)
         monkeypatch.setattr(
             "palclient.platforms.machine.read_firmware_uuid",

@@ -38,16 +38,20 @@ class RandomBorrowingSimulation:
             SimulatedComputer(name, directory / name) for name in ("ann", "bob", "cy")
         ]
         self.users = {computer: computer.name for computer in self.computers}
+        # Seats are shared per user ("U"), so give one user two computers.
         if dup_group == "U":
             self.users[self.computers[1]] = "ann"
         self.processes = []
+        # The open `lease.busy()` context of each process whose user is active.
         self.busy_contexts = {}
         self.success_counts = Counter()
         self.step_log = []
         # The start and expiry times of each computer's node-locked licenses.
         self.license_periods = {computer: [] for computer in self.computers}
+        # The processes that were using a node-locked license or trial at the last check.
         self.locally_licensed = set()
         self.faults_disabled = False
+        # All computers have a trial that expires at the end of tomorrow.
         self.trial_path = directory / "trial.lic"
         self.trial_expires_at = self.end_of_day(1)
         self.trial_path.write_text(
@@ -88,10 +92,12 @@ class RandomBorrowingSimulation:
             return  # The client's two clocks round differently, so the date is ambiguous.
         if simulation.server.true_time_s < simulation.wall_s:
             simulation.sync_server_clocks()
+        # The server must count every seat that the computers use.
         client_seat_count = len(set().union(*map(self.seats_used_by, self.computers)))
         assert client_seat_count <= simulation.server.seats_in_use() <= SEATS, (
             "a seat is held twice"
         )
+        # A local lease needs a current license or trial, and must not lapse while it has a license.
         for process in self.processes:
             simulation.current_process = process
             lease = process.lease
@@ -111,7 +117,8 @@ class RandomBorrowingSimulation:
     def seats_used_by(self, computer):
         """Return an (owner, index) pair for each seat that a computer has leased or borrowed.
 
-        Computers that share a seat return the same pair, so a union counts it once.
+        The index numbers an owner's seats from 0. Computers that share a seat return the same pair,
+        so a union counts it once.
         """
         simulation = self.simulation
         # Collect the valid leases whose seats come from the server.
@@ -202,6 +209,7 @@ class RandomBorrowingSimulation:
     def new_process(self, computer, display=":0"):
         """Return a process with a client, but without a lease."""
         user = self.users[computer]
+        # The log grows with each step, which gives later processes different PIDs.
         pid = len(self.step_log)
         client = Client(
             SERVERNAME,
@@ -219,6 +227,7 @@ class RandomBorrowingSimulation:
         """Start a process that checks out a seat, by default on a random computer."""
         if len(self.processes) >= MAX_PROCESSES:
             return
+        # The display matters only if the license shares seats per display ("D").
         display = self.rng.choice([":0", ":0", ":1"]) if "D" in self.dup_group else ":0"
         process = self.new_process(computer or self.rng.choice(self.computers), display)
         offline = self.rng.choice(["auto", "prefer"])
@@ -259,6 +268,7 @@ class RandomBorrowingSimulation:
             self.call_with_faults(
                 process, name, lambda: process.lease.borrow(for_s=for_s, timeout=2)
             )
+            # It was shared if this computer still has a regular lease, and no seat was added.
             computer_leases = [
                 other.lease for other in self.processes if other.computer is process.computer
             ]
@@ -326,6 +336,7 @@ class RandomBorrowingSimulation:
 
     def install(self):
         """Install a node-locked license for today, tomorrow or both; ``refresh`` must find it."""
+        # The third computer never gets a license.
         computer = self.rng.choice(self.computers[:2])
         self.simulation.current_process = SimulatedProcess(computer)
         for days_from_today in self.rng.choice([[0], [0], [1], [0, 1]]):
@@ -338,6 +349,7 @@ class RandomBorrowingSimulation:
             self.license_periods[computer].append(
                 (self.end_of_day(days_from_today - 1), self.end_of_day(days_from_today))
             )
+        # Refresh most of the computer's leases, except those with a borrow or return in progress.
         for process in self.processes:
             if process.computer is computer and self.has_license(computer):
                 self.simulation.current_process = process
@@ -351,6 +363,7 @@ class RandomBorrowingSimulation:
         Their leases must stay valid if the network works and there are free seats for all.
         """
         simulation = self.simulation
+        # Skip to 30 s before midnight, and run until 11 s before. Leases claim seats at 10 s.
         simulation.suspend_clients(max(0.0, self.end_of_day(0) - simulation.wall_s - 30))
         simulation.advance(max(0.0, self.end_of_day(0) - simulation.wall_s - 11))
         is_network_healthy = not simulation.requests_in_flight and all(
@@ -378,7 +391,10 @@ class RandomBorrowingSimulation:
         self.simulation.advance(self.rng.choice([5, 25, TTL_S + 10]))
 
     def recover_and_check_leases(self):
-        """Clear all faults, and assert that every lease uses an available license or seat."""
+        """Clear all faults, and assert that invalid and trial leases recover.
+
+        They must do so if they have a source: a node-locked license or a free seat.
+        """
         simulation = self.simulation
         for computer in self.computers:
             computer.network_fault = ""

@@ -76,7 +76,10 @@ def test_expiring_shared_seat_is_returned_only_when_no_lease_needs_it(
 def test_old_server_needs_free_seat_to_replace_borrowed_seat_early(
     make_borrower, monkeypatch, seats, borrowed_count
 ):
-    """An old server cannot convert a seat in place, so with a full pool the lease awaits expiry."""
+    """An old server cannot convert a seat in place, so with a full pool the lease awaits expiry.
+
+    The seat is borrowed for 100 s. The lease is checked 2 s before and 2 s after that expiry.
+    """
     borrower = make_borrower(seats)
     imitate_old_server(borrower, monkeypatch)
     borrower.start_client().borrow("F", for_s=100)
@@ -111,7 +114,8 @@ def test_expiring_seat_is_not_returned_if_other_process_extends_it(
 ):
     """Two processes share a borrowed seat, which the first is about to swap for a regular one.
 
-    The second extends it before or during that swap, and the extension must survive.
+    The second extends it before or during that swap, and the extension must survive. In the
+    "unanswered" case, it extends during the swap, but loses the response and is killed.
     """
     borrower = make_borrower(seats=2, dup_group="UH")
     send_checkout = LicenseSourceSelector.send_checkout
@@ -137,6 +141,7 @@ def test_expiring_seat_is_not_returned_if_other_process_extends_it(
         second_lease.checkin()
     borrower.simulation.advance(remaining_s - 2)
     assert first_lease.valid is True
+    # Only an extension before the swap keeps the first lease on the borrowed seat.
     assert first_lease.is_borrowed == ("before" in extension_timing)
     assert borrower.used_and_borrowed_counts()[1] == 1
 

@@ -206,6 +206,7 @@ def test_random_migrations_never_duplicate_seats_or_interrupt_leases(seed, tmp_p
         except AssertionError as error:
             error.add_note("\n".join(scenario.step_log[-25:]))
             raise
+        # Expect one checkout per regular lease, and one for all the `seat()` leases together.
         seat_holders = [
             process
             for process in scenario.processes

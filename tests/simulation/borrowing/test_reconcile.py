@@ -46,7 +46,7 @@ def test_seat_file_is_kept_until_unconfirmed_extension_expires(borrower):
     client = borrower.start_client()
     for has_files in (True, False):
         borrower.simulation.suspend_clients(HOUR_S)
-        # Listing reports an expired seat one last time, and deletes its files.
+        # Both listings report the seat, but only the one after two hours deletes its files.
         assert len(client.borrowed()) == 1
         assert bool(borrower.stored_file_suffixes()) is has_files
 
@@ -178,7 +178,7 @@ def test_interrupted_extension_leaves_one_borrowed_seat_on_old_server(make_borro
     borrower.disable_seat_replacement()
     borrower.kill_during_fault(fault, lease.borrow, for_s=2 * HOUR_S)
 
-    # The checkout prefers a free seat, so it uses the borrowed one only in a one-seat pool.
+    # The checkout prefers a free seat, so only the (1, "offline") case uses the borrowed one.
     assert borrower.checkout().is_borrowed is (fault == "offline" and seats == 1)
 
     # Only the original one-hour seat stays borrowed, and no extension is pending.

@@ -59,6 +59,7 @@ def test_return_to_old_server_leaves_lease_with_regular_seat(make_borrower, seat
 def test_seat_stays_borrowed_if_return_reaches_no_server(borrower, starts_offline):
     """The network fails either before the call, or just as it sends the request."""
     lease = borrower.checkout_and_borrow()
+    # Exactly one of these two calls injects the fault. An empty string means none.
     borrower.set_network_fault("offline" if starts_offline else "", seconds=20)
     borrower.fail_with_fault("" if starts_offline else "offline", lease.return_borrowed)
     borrower.simulation.advance(2 * TTL_S)
@@ -116,6 +117,7 @@ def test_returning_all_borrowed_seats_keeps_seats_of_open_leases(make_borrower):
     leases = [
         borrower.simulation.track_lease(client.checkout("F", offline="prefer")) for _ in range(3)
     ]
+    # A lease that is already checked in must not get a regular seat.
     leases.pop(0).checkin()
 
     assert len(client.return_borrowed("F")) == 4
@@ -194,7 +196,7 @@ def test_releasing_lease_during_delayed_borrow_or_return_frees_seat(
 
 
 def test_lease_is_lost_until_return_to_old_server_completes(borrower):
-    """An old server denies the conversion of its only seat, so the client must return it first.
+    """An old server has only the borrowed seat, so it denies a regular one until that is returned.
 
     The network fails right after that denial.
     """
@@ -221,7 +223,10 @@ def test_lease_is_lost_until_return_to_old_server_completes(borrower):
 
 @pytest.mark.parametrize("is_confirmed", [True, False])
 def test_old_server_interrupts_lease_only_to_undo_unconfirmed_borrow(make_borrower, is_confirmed):
-    """The server cannot convert a borrowed seat in place, but has a free seat to switch to."""
+    """The server cannot convert a borrowed seat in place, but has a free seat to switch to.
+
+    A return switches without a gap. Undoing a timed-out borrow briefly invalidates the lease.
+    """
     borrower = make_borrower(seats=2)
     lease = borrower.checkout_and_borrow() if is_confirmed else borrower.checkout()
     borrower.disable_seat_replacement()

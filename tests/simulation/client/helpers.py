@@ -38,8 +38,8 @@ class LicenseFallbackApplication:
         self.server = redirect_scenario.old_server
         self.license_path = redirect_scenario.directory / "own.lic"
         self.trial_path = redirect_scenario.directory / "trial.lic"
-        self.trial_path.write_text(self.issue_license(None, trial_days=30))
-        # Remove the scenario's idle timeout.
+        self.trial_path.write_text(self.issue_license(None, trial_days=30))  # No host ID.
+        # Restart the server without the scenario's idle timeout.
         self.server.options.write_text("")
         self.server.stop()
         self.server.start()

@@ -26,6 +26,7 @@ def test_client_switches_to_new_cluster_behind_one_of_three_hostnames(
     hostnames = scenario.admin.hostnames
     ini_text = scenario.admin.ini_path.read_text()
     publisher_keys = scenario.admin.client_options["publisher_keys"]
+    # Pass the SERVERNAME value directly, or use the client that reads the INI file.
     client = (
         Client(ini_text.split("=")[1].strip(), publisher_keys=publisher_keys)
         if has_explicit_servers
@@ -48,6 +49,7 @@ def test_client_switches_to_new_cluster_behind_one_of_three_hostnames(
     else:
         client.usage(timeout=2)
 
+    # A lease or checkout takes one seat, and a usage query none.
     assert new_server.seats_in_use() == (call != "usage")
 
 
@@ -71,6 +73,7 @@ def test_other_cluster_is_ignored_while_current_cluster_responds(scenario):
         scenario.checkout()
     assert scenario.stays_valid_over_time(lease) is True
     assert new_server.seats_in_use() == 0
+    # The lease still uses the route to the configured servers.
     assert lease._session.route is scenario.client._provider.config_loader.configured_route
 
 

@@ -39,6 +39,7 @@ def test_lease_with_explicit_servers_ignores_ini_changes(scenario):
     redirected_lease = scenario.simulation.track_lease(
         palclient.checkout("F", **scenario.admin.client_options)
     )
+    # The old host names stop resolving, and only the INI file has the new ones.
     scenario.admin.rename_server()
     scenario.simulation.advance(2 * TTL_S)
 
@@ -62,6 +63,7 @@ def test_reload_uses_original_environment_and_working_directory(scenario, monkey
 
 @pytest.mark.parametrize("ini_text", [None, "", "[License]\nSERVERNAME=a;b;c\n"])
 def test_missing_or_invalid_ini_keeps_previous_settings_and_warns_once(scenario, ini_text, caplog):
+    # `seat()` calls share one underlying lease, as long as their settings are the same.
     lease = scenario.simulation.track_lease(palclient.seat("F", **scenario.admin.client_options))
     scenario.simulation.track_lease(lease._shared.lease)
     if ini_text is None:
@@ -194,6 +196,7 @@ def test_deleted_site_file_stays_in_effect_for_10_seconds(scenario, monkeypatch,
     site_dir.mkdir()
     config_dirs = ((SITE_DIRECTORY, str(site_dir)),)
     monkeypatch.setattr("palclient.environment.list_config_directories", lambda _: config_dirs)
+    # Require an access key. With LICENSE_SITE_SETTINGS, the user's file inherits the site's key.
     scenario.admin.secure_server(has_tls=False)
     site_ini = Path(shutil.copy(scenario.admin.ini_path, site_dir / "palclient.ini"))
     scenario.admin.write_ini(scenario.admin.ini_path.read_text() + "LICENSE_SITE_SETTINGS=yes\n")
