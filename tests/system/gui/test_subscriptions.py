@@ -290,6 +290,7 @@ def test_tk_dialog_sets_logo_as_window_icon_except_on_macos(
 ):
     """On macOS, ``wm iconphoto`` would replace the application's Dock icon."""
     (logo := tmp_path / "logo.png").write_bytes(draw_box(8, "#123456", []))
+    # Imitate the platform, and record every Tcl ``wm`` command in ::calls.
     setup = f"""
 import types, palclient.dialog.views.tk.style as style
 style.sys = types.SimpleNamespace(platform={system!r})

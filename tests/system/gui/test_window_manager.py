@@ -211,7 +211,10 @@ def test_repeated_show_license_restores_open_window_and_blocks(
 def test_repeated_show_license_does_not_block_open_file_chooser(
     start_application, local_license, tmp_path
 ):
-    """A ``show_license`` call while the file chooser is open must not disable the chooser."""
+    """A ``show_license`` call while the file chooser is open must not disable the chooser.
+
+    A trial user must still be able to select the purchased license file.
+    """
     license_file = local_license.write("F").rename(tmp_path / "bought.lic")
     local_license.write_trial("F")
     dialog = start_application(**local_license.arguments, setup=SHOW_LICENSE_CODE)

@@ -61,7 +61,7 @@ class FakeServerProcess:
         return self._process is not None and self._process.poll() is None
 
     def restart(self) -> None:
-        """Start the server, and wait until it listens."""
+        """Start the server, killing any running instance, and wait until it prints its address."""
         self.kill()
         with open(self.directory / "stderr.txt", "ab") as stderr:
             self._process = subprocess.Popen(

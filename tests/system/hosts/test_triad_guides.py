@@ -123,6 +123,7 @@ def issue_license(hosts, names, start_command):
     """
     script = guide_block("license new").text
     publisher = hosts["pc1"]
+    # Each server creates a request, which is copied under the file name that the guide uses.
     for name, name_in_guide in zip(names, ORIGINAL_SERVERS, strict=True):
         hosts[name].run(guide_block("palserver init").text.replace("lic1", name))
         shutil.copy(
@@ -190,7 +191,9 @@ def wait_until_served(client, master, seats=1, **states):
     def is_served():
         client.send_line()
         response = json.loads(client.wait_for_line("{"))
+        # None means that the usage request failed, as it may during a failover.
         assert response["in_use"] in {seats, None}, response
+        # The response must contain all of the expected entries.
         return (states | {master: "master", "in_use": seats}).items() <= response.items()
 
     wait_until(is_served, f"{seats} seats at the master {master}, {states}", COMMAND_TIMEOUT_S)

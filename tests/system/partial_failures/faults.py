@@ -33,6 +33,7 @@ def _repeat(triad, action, pause_s):
         while not stopped.wait(pause_s):
             action()
 
+    # Cleanup runs in reverse: stop the loop, re-raise any error from it, and shut down the thread.
     executor = triad.cleanup.enter_context(ThreadPoolExecutor(1))
     triad.cleanup.callback(executor.submit(loop).result)
     triad.cleanup.callback(stopped.set)

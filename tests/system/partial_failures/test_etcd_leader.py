@@ -121,6 +121,7 @@ def test_external_etcd_keeps_its_unreachable_leader(triad):
     for server in triad.servers:
         start_external_member(triad, server)
         server.command += ["--etcd", urls]
+    # Start with a reachable etcd leader, then make the blocked primary's member the leader.
     triad.move_etcd_leader(triad.tertiary)
     triad.start()
     triad.move_etcd_leader(triad.primary)

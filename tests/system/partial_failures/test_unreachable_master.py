@@ -44,6 +44,7 @@ def test_installed_application_keeps_seat_through_handover_and_failback(triad, w
 
     The application prints its master's host name: once, or every second with ``--hold``.
     """
+    # The empty string selects an installation without extras.
     installed = install_wheel(wheel, frozenset({""}), tmp_path)
     command = str(installed.scripts_dir / "python"), "-I", "-c", APPLICATION, SERVERNAME
     first_pc, second_pc = triad.clients

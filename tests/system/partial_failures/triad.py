@@ -44,7 +44,7 @@ class ServerMachine(RestartableProcess):
         self.state_dir = directory / "state"
         self.license_file = directory / "license.dat"
         self.scheme = "http"
-        # Linux shares the CPU among sessions. Without its own, the server would lose to etcd.
+        # Linux shares the CPU among sessions, so setsid keeps etcd from starving the server.
         command = machine.command(
             *("setsid", sys.executable, "-m", "palserver", "run", "--license", self.license_file),
             *("--state-dir", self.state_dir, "--ttl", ttl_s),

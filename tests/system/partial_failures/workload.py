@@ -67,7 +67,7 @@ class ClientWorkload:
         return sorted(float(line.split()[1]) for line in lines if line.startswith(f"{kind} "))
 
     def watch(self, *, min_s=0.0, max_s=MAX_WATCH_S):
-        """Wait until service is steady, at most ``max_s``. Return the outcome since the start."""
+        """Wait from ``min_s`` to ``max_s`` for steady service. Return the whole run's outcome."""
         since = time.monotonic()
         time.sleep(min_s)
         while time.monotonic() < since + max_s and not self._is_steady(since):

@@ -148,6 +148,7 @@ def test_browser_requests_through_unknown_host_name_are_refused(master_port, tmp
     ]
     page = f"location = / {{ default_type text/html; return 200 '{REBINDING_PAGE}'; }}"
     with nginx(page + proxy_location(master_port)) as (port, _):
+        # Both requests are refused through the unknown name, and succeed through localhost.
         for host, statuses in ((ALIAS, ["403", "403"]), ("localhost", ["200", "201"])):
             command = [*browser, f"http://{host}:{port}/"]
             result = subprocess.run(command, capture_output=True, text=True, timeout=80, check=True)

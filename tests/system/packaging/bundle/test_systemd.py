@@ -92,6 +92,7 @@ class QemuGuest:
 @pytest.fixture
 def guest(archive, tmp_path):
     """Yield a booted guest with the bundle's zip in /root. ``client`` talks to its port 27000."""
+    # GUEST_DIR/root becomes the guest's file system.
     for name, text in GUEST_FILES.items():
         (GUEST_DIR / "root" / name).write_text(text)
     shutil.copy(archive, GUEST_DIR / "root" / "root" / "palserver-0-linux.zip")
@@ -104,6 +105,7 @@ def guest(archive, tmp_path):
     machine.client = ProtocolClient(port)
     with machine.qemu:
         try:
+            # Wait for the guest to boot.
             machine.read_output()
             yield machine
         finally:

@@ -78,7 +78,7 @@ def build_with_pex(directory: Path) -> Path:
     source = directory / "source"
     source.mkdir()
     (source / "program.py").write_text(PROGRAM)
-    # Given a directory, pex copies all of it, including the endless device files in build/guest.
+    # Build a wheel: given the source tree, pex would copy the endless device files in build/guest.
     run_python(
         "-m", "pip", "wheel", "--quiet", "--no-build-isolation", "--no-deps", "-w", directory, ROOT
     )

@@ -123,6 +123,7 @@ def test_client_and_server_loops_communicate_on_one_thread() -> None:
 
 @pytest.mark.usefixtures("selector_mode")
 def test_suspended_loop_defers_input_and_callbacks_until_resumed() -> None:
+    """The suspended loop gets socket data ("late") and a callback ("called") while another runs."""
     calls: list[str] = []
     receiver, sender = socket.socketpair()
     receiver.setblocking(False)
@@ -302,6 +303,7 @@ def test_interrupted_event_wait_does_not_deadlock(interrupted_line: int) -> None
     event = OneShotEvent()
     line_counter = count(1)
 
+    # A trace function that raises at the given executed line of ``wait``.
     def interrupt(frame: FrameType, kind: str, _argument: object) -> Any:
         if (
             frame.f_code is OneShotEvent.wait.__code__

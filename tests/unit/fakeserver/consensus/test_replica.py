@@ -102,6 +102,7 @@ def test_restarted_voter_does_not_elect_second_master() -> None:
     triad.advance(0.1)
     assert triad.serving_roles() == [PRIMARY]  # The lease is still valid.
 
+    # The secondary takes over only after the primary's lease has expired.
     assert triad.advance_until_serving(1.0) is PRIMARY
     triad.advance(FAILOVER_S + 0.1)
     assert triad.serving_roles() == [SECONDARY]
@@ -352,7 +353,8 @@ def test_messages_with_implausibly_high_term_are_ignored(*, claims_to_lead: bool
     triad.advance_until_serving(1)
     triad.advance(0.5)
 
-    # Send forged heartbeats and vote requests that mention term 2**53.
+    # Send forged heartbeats and vote requests that mention term 2**53. A sender that claims to
+    # lead also gives its own term, once as the current one and once as 2**53.
     for term in (1, 2**53):
         heartbeat = Heartbeat(
             sender=SECONDARY,
@@ -534,7 +536,10 @@ def test_primary_is_elected_after_full_partition_heals() -> None:
 
 
 def test_late_primary_is_elected_after_its_startup_delay() -> None:
-    """The waiting secondary must not retry its election just as the primary becomes eligible."""
+    """The primary must win the first election, although the secondary started earlier.
+
+    The secondary must not retry its own election just as the primary becomes eligible.
+    """
     triad = InMemoryTriad(primary_is_master=False)
     triad.isolate(TERTIARY)
     triad.start(SECONDARY)
@@ -648,7 +653,10 @@ def test_redirect_carries_term_of_indirectly_known_master() -> None:
 
 @pytest.mark.parametrize("interval_s", [1.0, 2.0, 120.0])
 def test_failover_time_follows_license_heartbeat_interval(interval_s: float) -> None:
-    """The license's interval sets how many heartbeats may be missed; they stay 0.1 s apart."""
+    """The secondary takes over after the failover time that the license's interval implies.
+
+    Whatever that interval is, the simulated heartbeats stay 0.1 s apart.
+    """
     triad = InMemoryTriad()
     for host in triad.hosts.values():
         host.config = replace(host.config, heartbeat_interval_s=interval_s)

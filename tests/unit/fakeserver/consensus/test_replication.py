@@ -35,6 +35,7 @@ def test_rejected_initial_append_is_resent_only_after_heartbeat() -> None:
     replicator = make_replicator()
     (_, to_secondary), (_, to_tertiary) = replicator.collect_due_appends(now=0.0)
     assert to_secondary.lineage == (RecordVersion(1, 5), RecordVersion(2, INITIAL_NOOP))
+    # Both followers share one message object, so that it is encoded only once.
     assert to_secondary is to_tertiary, "encoded twice"
 
     rejection = AppendResponse(

@@ -75,6 +75,7 @@ def test_transfer_rolls_back_record_that_master_never_received(
     node = make_state(SECONDARY, (UNREPLICATED_CHECKIN,), (1, 4))
     sender = SnapshotSender(master, chunk_size=2)
     fetcher = start_fetch(node, master.lineage)
+    # The request names the last shared (term, operation), and the node's records after it.
     assert next_chunk_request(fetcher).since == (1, 3)
     assert next_chunk_request(fetcher).newer == (UNREPLICATED_CHECKIN,)
 
@@ -91,6 +92,7 @@ def test_transfer_rolls_back_record_that_master_never_received(
 
 
 def test_snapshot_excludes_records_written_during_transfer(master: DurableState) -> None:
+    """Versions are (term, operation). The node is at (1, 3), and fetches the table as of (2, 6)."""
     node = make_state(SECONDARY, (), (1, 3))
     sender = SnapshotSender(master, chunk_size=3)
     fetcher = start_fetch(node, master.lineage)

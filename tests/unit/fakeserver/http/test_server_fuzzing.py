@@ -299,6 +299,7 @@ def test_arbitrary_input_causes_no_stall_or_logged_error(
 def test_pipelining_and_fragmentation_do_not_change_responses(
     raw_requests: list[bytes], response_delay: int, seed: int
 ) -> None:
+    # For reference, send whole requests one at a time, 20 loop iterations apart.
     sequential_result = asyncio.run(
         feed_connection(raw_requests, response_delay=response_delay, chunk_delay=20)
     )

@@ -313,6 +313,7 @@ def test_successor_rejects_handover_if_it_is_missing_operations(op: int, *, acce
 
 def trigger_election(node: NodeStateMachine) -> int:
     """Give the node a quorum without a master, and return the term of its resulting election."""
+    # The node started at time 1000. The tertiary now reports that it knows no master either.
     for now in (1000.5, 1000.6):
         heartbeat = Heartbeat(
             sender=TERTIARY,

@@ -69,7 +69,10 @@ def state_dir(tmp_path: Path) -> Path:
 def test_ballot_can_be_replaced_by_longer_or_shorter_one(
     tmp_path: Path, length: int, *, is_persistent: bool
 ) -> None:
-    """The ballot file may be overwritten in place only if no old bytes would remain."""
+    """The ballot file may be overwritten in place only if no old bytes would remain.
+
+    ``length`` varies the size of the content, which is padded to a minimum width.
+    """
     cluster = "c" * length
     with closing(
         NodeStorage(tmp_path, cluster=cluster, boot="b", fsync=False, is_persistent=is_persistent)
@@ -423,6 +426,7 @@ def test_records_from_previous_runs_count_towards_compaction(
 
     config = InMemoryTriad().hosts[Role.PRIMARY].config
     state = DurableState(config, load_state(state_dir), failover_s=1.0, now=0.0)
+    # Any append, even an empty one, checks whether the log needs compaction.
     state.append((), 0.0, up_to=RecordVersion(7, 3))
     assert isinstance(state.effects[-1], CompactLog) == (record_count > COMPACTION_THRESHOLD)
 

@@ -49,6 +49,10 @@ def test_first_address_family_is_selected_if_it_has_three_addresses(addresses, e
 
 
 def test_redirect_tries_other_addresses_before_long_polling_standby():
+    """One host name has three IP addresses, which the search treats as nodes 0 to 2.
+
+    The first redirects. It gets a long poll only after the other two have been tried.
+    """
     search = start_search()
     search.respond(PRIMARY, redirect_to("tertiary"), ip_addresses=IPV4)
     search.advance_to(1)

@@ -181,7 +181,10 @@ def test_denial_requires_checkin_if_frozen_master_has_request() -> None:
 
 
 def test_denial_needs_no_checkin_if_only_long_poll_is_pending() -> None:
-    """The tertiary drops its pending long poll when the client closes the connection."""
+    """After a denial, the client need not clean up a long poll that is still waiting.
+
+    The tertiary drops it when the client closes the connection, so it cannot take a seat.
+    """
     triad = ScriptedTriad()
     triad.set_known_master()
     triad.set_behavior("primary", down())
@@ -456,6 +459,7 @@ def test_large_checkin_completes_when_network_drops_large_batches() -> None:
 
 
 def test_failed_checkin_returns_within_2_s_without_raising() -> None:
+    """All three nodes fail in the same way, so none confirms the check-in of lease "a"."""
     for behavior in (
         down(),
         frozen(),

@@ -122,6 +122,7 @@ def test_overloaded_master_gets_firewall_advice_only_after_timeout() -> None:
 
 
 def test_three_servers_on_one_host_get_separate_lines() -> None:
+    # The first and last lines are the heading and the advice.
     lines = str(
         checkout_error(
             failed_search(

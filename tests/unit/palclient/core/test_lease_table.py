@@ -96,6 +96,7 @@ def high_latency_master(rtt_s: float, *, ttl_s: float) -> NodeBehavior:
         is_connected = connects_in_time and now + duration_s <= request.response_deadline
         return replace(
             respond_with_success(behavior, request, now),
+            # If the connection times out, the response effectively never arrives.
             after_s=duration_s if connects_in_time else 1e6,
         )
 
@@ -130,6 +131,7 @@ def test_each_renewal_draws_new_jitter() -> None:
 
 def test_renewal_batches_leases_that_are_nearly_due() -> None:
     """A lease is due after 60 s, and may join another lease's renewal after 54 s."""
+    # Maximum jitter moves the renewal from 54 s to 60 s.
     renewer = SimulatedLeaseRenewer(random=1.0)
     renewer.add_leases("a")
     renewer.advance_to(5.0)
@@ -234,6 +236,7 @@ def test_slow_master_gets_one_request_per_renewal(latency_s: float) -> None:
     renewer.triad.set_behavior("primary", slow_master)
     renewer.advance_to(130.0)
 
+    # A renewal is due about every 36 s. The third extends the lease beyond 200 s.
     assert [request.node for _, request in renewer.requests_of_kind("renewals")] == [0, 0, 0]
     assert record.valid_until > renewer.started_at + 200
 
@@ -379,6 +382,7 @@ def test_many_leases_survive_network_that_drops_large_batches() -> None:
 
 
 def test_renewal_batch_grows_again_after_network_recovers() -> None:
+    """Batches of more than 25 IDs are dropped for 100 s. Later, all 40 share a request again."""
     renewer = SimulatedLeaseRenewer(random=0.5)
     renewer.triad.set_behavior("primary", master_dropping_batches_over(25))
     renewer.add_leases(*(f"id-{number}" for number in range(40)))
@@ -432,7 +436,10 @@ def test_make_all_due_renews_all_leases_immediately() -> None:
 
 
 def test_lease_unknown_to_master_is_reclaimed_immediately() -> None:
-    """The renewal is sent at 54 s, and a round trip takes 1 ms."""
+    """When the master rejects a renewal, the client requests the same seat again (a reclaim).
+
+    The renewal is sent at 54 s, and a round trip takes 1 ms. The lease is invalid while reclaiming.
+    """
     renewer = SimulatedLeaseRenewer()
     record = renewer.add_leases("a")
     renewer.triad.set_behavior("primary", master_responding(renewals=all_leases_unknown))
@@ -461,6 +468,7 @@ def test_lease_unknown_to_master_is_reclaimed_immediately() -> None:
 def test_reclaim_with_new_seq_or_cluster_is_not_same_seat(changes: dict[str, Any]) -> None:
     """A grant is identified by its cluster and its sequence number (the fencing token)."""
     renewer = SimulatedLeaseRenewer()
+    # The new grant differs in one of them: its seq is 43, or the lease had another cluster ID.
     renewer.add_leases("a", seq=42, cluster=changes.get("cluster", CLUSTER_ID))
     renewer.triad.set_behavior(
         "primary",
@@ -802,7 +810,10 @@ def test_reclaim_denied_after_checkin_emits_no_event(denial: dict[str, Any]) -> 
     ids=["queued", "possibly granted"],
 )
 def test_reclaim_stays_pending_when_retry_is_denied(first_reply: dict[str, Any]) -> None:
-    """The first attempt may have left a queue entry or a seat, which still needs a check-in."""
+    """A denied retry must not clear ``claim_pending``, which causes a check-in on close.
+
+    The first attempt to get the seat back (``first_reply``) may have left a queue entry or a seat.
+    """
     renewer = SimulatedLeaseRenewer()
     record = renewer.add_leases("a")
     renewer.triad.set_behavior(

@@ -120,6 +120,7 @@ def test_renewal_checkin_status_and_usage_request_encoding() -> None:
     )
     assert encode(StatusRequest()) == HttpRequest(method="GET", target="/v1/status")
     assert encode(UsageRequest()) == HttpRequest(method="GET", target="/v1/usage?after=0")
+    # REQUESTS has a checkout followed by the five requests above.
     assert [request.name for request in REQUESTS] == [
         "checkout",
         "renewal",

@@ -55,6 +55,7 @@ def test_pending_checkin_keeps_renewal_thread_running() -> None:
 
 
 def test_new_work_restarts_idle_period() -> None:
+    """The renewal thread exits after an idle timeout, which a check-in must restart."""
     leases = make_empty_lease_table()
     flow = wait_until_empty(leases, now=100.0)
     next(flow)

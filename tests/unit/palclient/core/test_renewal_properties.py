@@ -75,6 +75,7 @@ class LeaseExpiryModel:
                         "waited_s": 0.0,
                     }
                 )
+            # A claim requests a lost seat again, and is handled like a checkout.
             if request_kind(request) in ("checkout", "claim") and outcome != "denies":
                 self._extend_lease(lease_ids_of(request)[0], now + ttl_s)
                 return ScriptedResponse(
@@ -83,6 +84,7 @@ class LeaseExpiryModel:
                 )
             if request_kind(request) in ("checkout", "claim"):
                 return ScriptedResponse(status=409, body=problem_body("seats-taken"))
+            # Only check-ins remain.
             if outcome == "omits":
                 return ScriptedResponse(body={"results": {}})
             return respond_with_success(behavior, request, now)
@@ -216,6 +218,7 @@ class RenewalStateMachine(RuleBasedStateMachine):
             assert not is_valid or now < self.ledger.expires_at[lease_id]
             assert not is_valid or self.was_valid.get(lease_id, True) or lease_id in reacquired_ids
             self.was_valid[lease_id] = is_valid
+        # Checked-in leases must have been removed from the table.
         assert all(
             record.phase is not LeasePhase.RETURNED
             for record in self.renewer.leases._records.values()

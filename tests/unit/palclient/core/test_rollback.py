@@ -30,9 +30,10 @@ from tests.support.simulated.scripted_triad import (
 def restored_node(
     state, *, term=3, follows="primary", cluster_size=3, denies=False, delay_s=0.0, **status_fields
 ):
-    """Return a scripted node in an old term, whose status names ``follows`` as master.
+    """Return a scripted node that was restored from a backup, and so is in an old term.
 
-    ``delay_s`` delays only status responses. With ``denies``, a master reports a full pool.
+    Its status names ``follows`` as master, and is delayed by ``delay_s``. With ``denies``, a master
+    reports a full pool.
     """
 
     def respond_as_restored_node(behavior, request, now):
@@ -239,7 +240,10 @@ def test_pending_poll_may_repeat_if_confirmation_became_due_meanwhile(confirm_at
     ],
 )
 def test_rollback_needs_majority_that_includes_master(states, cluster_size, expected_term):
-    """The nodes in ``states`` name the secondary as master of term 3. The others do not respond."""
+    """The client goes back from term 7 to term 3 only if a majority, with the master, reports it.
+
+    The nodes in ``states`` name the secondary as master of term 3. The others do not respond.
+    """
     tracker = make_tracker(term=7)
     poll = start_status_poll(tracker, now=100 + CONFIRMATION_PERIOD_S, majority_seen_at=100)
     request_ids = dict(zip(ROLE_NAMES, poll.in_flight, strict=True))

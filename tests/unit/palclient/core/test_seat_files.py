@@ -62,6 +62,7 @@ def make_borrowed_seat(*, sent_at: float = BORROWED_AT, **fields: object) -> Bor
 
     ``sent_at`` is the client's clock at the time of the request. ``fields`` override the response.
     """
+    # The client requests 10 s, but the response determines the borrowing period.
     reply = decode(
         BorrowRequest(checkout=CHECKOUT_REQUEST, for_s=10.0), make_borrow_response(**fields)
     )

@@ -168,7 +168,8 @@ def test_frozen_master_triggers_long_polls_to_both_standbys() -> None:
 def test_search_stops_at_newly_elected_master(
     secondary: NodeBehavior, expected_roles: list[str]
 ) -> None:
-    # The new master is the secondary, or else the tertiary, to which the secondary redirects.
+    """After the primary fails, the client tries the tertiary only if redirected to it."""
+    # The tertiary is master in the case that expects three requests. Otherwise the secondary is.
     triad = make_triad(
         down(),
         secondary,
@@ -234,8 +235,8 @@ def test_frozen_master_is_retried_with_growing_timeouts() -> None:
     first, second, third = triad.requests_to("primary")[:3]
     assert first.connect_deadline == triad.started_at + 1.2
     assert first.response_deadline == triad.started_at + 1.3
-    # The overall deadline cuts the third attempt short.
     assert second.response_deadline == pytest.approx(triad.started_at + 4.8)
+    # The overall deadline cuts the third attempt short.
     assert third.response_deadline == triad.started_at + 9.0
 
 
@@ -339,7 +340,7 @@ def test_previously_failed_master_is_tried_last() -> None:
         (0.101, "primary"),
     ]
     assert long_poll_terms(triad, "secondary") == ["7"]
-    # It must respond to an ordinary request (None) before it gets a long poll.
+    # The failed primary must respond to an ordinary request (None) before it gets a long poll.
     assert long_poll_terms(triad, "primary") == [None, "7"]
 
 
@@ -428,6 +429,7 @@ def test_redirect_to_master_that_refused_connection_is_not_followed() -> None:
 
 
 def test_redirects_with_ever_higher_terms_cause_no_request_storm() -> None:
+    """Both standbys redirect to the dead primary, each time claiming a newer term."""
     triad = make_triad(down())
     terms = iter(range(8, 100_000))
 
@@ -657,12 +659,16 @@ def test_new_cluster_is_accepted_once_two_nodes_report_it() -> None:
 
     assert result.grant.cluster == "new"
     assert result.grant.term == 3
+    # The generation counts cluster replacements.
     assert triad.tracker.topology.generation == 1
     assert triad.elapsed_s < 1.0
 
 
 def test_cluster_replacement_resets_long_poll_term() -> None:
-    """Terms compare only within a cluster, so the client must stop waiting for one after 100."""
+    """Long polls must stop waiting for a term after 100, which belongs to the old cluster.
+
+    The new cluster is in term 3, and elects a master in term 4. "0" waits for any term.
+    """
     triad = make_triad(
         down(),
         standby(None, term=3, parks_requests=False, cluster="new"),

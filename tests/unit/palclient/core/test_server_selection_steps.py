@@ -257,6 +257,7 @@ def test_requests_pending_at_deadline_are_reported_as_timed_out():
     result = SteppedMasterSearch(timeout_s=200).run_to_deadline()
 
     assert result.took_s == pytest.approx(200 + DEADLINE_GRACE_S)
+    # The nodes may have executed the requests, but their silence suggests no specific cause.
     assert result.may_have_acted
     assert not result.may_be_rolled_back
     assert not result.is_feature_missing

@@ -495,6 +495,7 @@ def test_topology_check_reports_only_proven_mistakes(
         replace(second, name="2@b"),
         replace(third, **third_node_fields),
     )
+    # The triad reports its third server as c.corp, whereas SERVERNAME has c.
     reported_names = ("1@a", "2@b", "3@c.corp")
 
     findings = check_topology(replace(topology, nodes=nodes), reported_names, unresolved_hosts)

@@ -240,6 +240,7 @@ def test_two_nodes_reporting_same_new_cluster_reset_topology() -> None:
     assert replaced.cluster == "new"
     assert replaced.master == TERTIARY
     assert replaced.term == 3
+    # The old master's failure is cleared, and the generation counts the replacement.
     assert replaced.failed_term == 0
     assert replaced.generation == 1
     assert all(node.other_cluster is None for node in replaced.nodes)
@@ -521,6 +522,7 @@ def test_terms_never_decrease_and_disputed_master_is_never_used(
             assert topology.term >= previous.term
             assert topology.failed_term >= previous.failed_term
         assert topology.master is None or topology.term != topology.disputed_term
+        # A known master is always the node that responded as master in this term.
         assert topology.master in (None, topology.last_master)
 
 

@@ -64,6 +64,10 @@ def test_virtual_clock_jumps_to_each_timer_failure_and_timeout() -> None:
 
 
 def test_pending_request_can_be_completed_unless_cancelled() -> None:
+    """Requests 0 and 1 go to nodes 0 and 1. The flow cancels request 0 at 1 s.
+
+    The test then completes both, but only the response to request 1 may reach the flow.
+    """
     runner = VirtualTimeScheduler([scripted_node(NO_RESPONSE), scripted_node(NO_RESPONSE)], now=0.0)
 
     def flow() -> Flow[FlowEvent]:

@@ -105,6 +105,10 @@ def parse_or_error(text: str) -> ServerName | ServerNameError:
 
 @given(ANY_TEXT)
 def test_any_text_parses_or_raises_well_formed_error(text: str) -> None:
+    """A valid SERVERNAME has one or three servers and no semicolon, and survives a round trip.
+
+    An error is printable, points into the text, and suggests only a valid replacement.
+    """
     result = parse_or_error(text)
     if isinstance(result, ServerName):
         assert ";" not in text
@@ -204,7 +208,9 @@ def test_any_bytes_are_read_losslessly_or_raise_ini_error(content: bytes) -> Non
     except IniError:
         return
     assert document.raw == content
+    # Generating the warnings must not raise.
     list(document.warnings())
+    # Each entry's position must be on a SERVERNAME line, after the "=".
     for entry in document.entries():
         line = lines_of(document)[entry.line - 1]
         assert line.lstrip(" \t\v\f\x1a").lower().startswith("servername")
@@ -228,6 +234,7 @@ def test_replacing_value_changes_only_its_span_and_is_reversible(content: bytes)
         assert new_entry.value == new_value
         assert new_entry.line == old_entry.line
         assert new_entry.shadowed_by == old_entry.shadowed_by
+        # Printable ASCII is certain to encode back to the original bytes.
         if old_entry.value.isascii() and old_entry.value.isprintable():
             assert new_document.spliced(new_entry, old_entry.value) == content
 

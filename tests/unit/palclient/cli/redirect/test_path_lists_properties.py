@@ -45,6 +45,7 @@ def list_fragments(draw):
     """Generate (file names, bytes): part of a path list, in a random format and encoding."""
     listed_names = draw(name_lists)
     newline = draw(line_ends)
+    # The formats: plain lines (most often), NUL-separated, a PowerShell table, and two CSV forms.
     header, row_format = draw(
         st.sampled_from(
             [
@@ -108,6 +109,7 @@ def test_csv_report_is_read_in_any_dialect_and_encoding(
 ):
     with Path("list").open("w", encoding=codec, newline="") as file:
         file.write("\ufeff")
+        # Fill the other columns with text that needs quoting.
         writer = csv.DictWriter(
             file, columns, restval='a "b",\nc', delimiter=delimiter, quoting=quoting
         )

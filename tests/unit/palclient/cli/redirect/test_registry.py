@@ -245,7 +245,7 @@ def test_undo_rejects_journal_edited_to_target_unrelated_value(registry):
 @pytest.mark.real
 @pytest.mark.parametrize("commit", RELEASES[:2])
 def test_old_release_rejects_journal_with_registry_changes(registry, tmp_path, commit):
-    """It must restore nothing, although the journal's first run changed only a file."""
+    """``--undo`` in an old release must restore nothing, not even the journal's INI file change."""
     registry[REGISTRY_KEYS[0]][VALUE_NAME] = "1@a"
     assert main(["redirect", "a.ini", "--to", NEW_TRIAD, "--journal", "j.jsonl"]) == 0
     assert run_registry_redirect() == 0

@@ -26,6 +26,7 @@ def test_concurrent_first_calls_both_get_configured_servers(monkeypatch, reads_b
     sessions = []
     read_count = 0
 
+    # Imitate the second thread: call open() from within the nth read of ``active_route``.
     def read_route_then_switch_threads(loader):
         nonlocal read_count
         route = routes[loader]

@@ -88,6 +88,7 @@ def test_grant_after_close_raises_client_closed() -> None:
 
 
 def test_stuck_renewal_thread_does_not_delay_checkin_on_close() -> None:
+    """Closing with a 0.05 s timeout must check the lease in, although the thread keeps running."""
     with faulty_servers.closed_port() as port:
         session = Client(f"{port}@127.0.0.1")._provider.open()
         transport = RecordingTransport()
@@ -102,5 +103,5 @@ def test_stuck_renewal_thread_does_not_delay_checkin_on_close() -> None:
         session.renewal_thread.join(1)
     assert transport.requests
     assert lease.state is LeaseState.RETURNED
-    # The check-ins had to finish within the 0.05 s timeout of the close.
+    # Each check-in request's deadline is within the close timeout.
     assert all(request.response_deadline <= stop_times[0] + 0.05 for request in transport.requests)

@@ -693,6 +693,7 @@ def test_large_input_is_parsed_in_linear_time() -> None:
 
 
 def test_explain_shows_printable_line_with_caret_and_advice() -> None:
+    """The caret must mark the right column of a long line with a tab and an escape sequence."""
     text = f"{HEADER}FEATURE A palisade 8.0 permanent many {'x' * 200}\tSIGN= x\x1b[2J\n"
     output = "\n".join(
         parse_license(text).explain(problem) for problem in parse_license(text).problems

@@ -143,6 +143,10 @@ def test_legacy_code_page_is_detected_by_verifying_signature(licensee, encoding)
 def test_unicode_normalization_is_undone_only_if_signature_verifies(
     signed_form, received_form, floating
 ):
+    """A license may arrive in another Unicode normal form, which breaks its signature.
+
+    The reader restores the signed form, but leaves a license with edited text unchanged.
+    """
     text = make_license(
         normalize(signed_form, "Soci\xe9t\xe9 M\xfcller, \uc11c\uc6b8"), floating=floating
     )
