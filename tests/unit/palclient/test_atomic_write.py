@@ -410,6 +410,7 @@ def blocked_renames(monkeypatch):
     def unsupported_link(*_):
         raise NotImplementedError
 
+    # Without hard links, new files are also put in place by a rename, as on Windows.
     monkeypatch.setattr(os, "link", unsupported_link)
     monkeypatch.setattr(os, "rename", block_twice(os.rename))
     monkeypatch.setattr(os, "replace", block_twice(os.replace))

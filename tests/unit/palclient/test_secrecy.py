@@ -100,6 +100,7 @@ def test_traceback_redacts_key_passed_as_wrong_argument(api_function, secret):
     ],
 )
 def test_commands_redact_key_in_flag_or_input_file(main, command, secret, capsys):
+    """A key that is pasted into a flag (``{}``), a license or an INI file is never printed."""
     text, fragment = secret
     Path("in.lic").write_text(f"{LICENSE}{text}\n")
     Path("in.ini").write_text(f"[License]\nSERVERNAME=27000@old {text.strip()[:32]}\n{text}\n")
@@ -299,6 +300,7 @@ def test_client_log_redacts_key(secret, caplog):
 
 
 def test_key_sent_as_feature_name_is_not_logged_or_stored(secret, tmp_path):
+    # A PEM key has several lines, so send only its body.
     name = PRIVATE_KEY_BODY if secret.text == PRIVATE_KEY_PEM else secret.text
     with SimulatedServer(tmp_path) as server:
         server.write_license("1.0 permanent 1")
@@ -432,6 +434,7 @@ def test_access_key_is_redacted_even_if_also_host_or_file_name():
     "name", ["SolidPro3D_V2R1_x64_Win10", "V2R1/x64/Win10a/B3c4D/e5F6", HEX_KEY]
 )
 def test_existing_directory_with_key_like_name_is_not_redacted(name, tmp_path, capsys):
+    """The application's directory and that of a missing CA file exist, and look like keys."""
     directory = tmp_path / "Program Files" / name
     directory.mkdir(parents=True)
     (tmp_path / "ca" / f"{BASE64_KEY}x").mkdir(parents=True)

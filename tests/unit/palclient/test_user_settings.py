@@ -60,6 +60,7 @@ def test_save_skips_earlier_ini_without_servername(tmp_path):
 )
 @pytest.mark.parametrize("old_servername", [b"27000@old", b"a;b;c"])
 def test_user_server_inherits_site_tls_proxy_and_access_key(tmp_path, user_content, old_servername):
+    """A user's own SERVERNAME replaces only the site file's server list, saved or not."""
     site_ini = write_ini_file(
         tmp_path / "site", FULL_SETTINGS.replace(b"27000@old", old_servername)
     )
@@ -69,6 +70,7 @@ def test_user_server_inherits_site_tls_proxy_and_access_key(tmp_path, user_conte
     unsaved_config = find_servername(
         servers=ServerOverride(servername=parse_servername("27000@new"))
     )
+    # Save twice, so that the second save finds the user's own SERVERNAME already set.
     save_servername("27000@first")
     save_servername("27000@new")
 
@@ -93,6 +95,10 @@ def test_site_settings_changed_after_save_take_effect(tmp_path):
 
 @pytest.mark.parametrize("source", ["PALCLIENT_SERVERNAME", "PALCLIENT_INI", "application"])
 def test_save_fails_if_higher_precedence_source_sets_servername(tmp_path, settings_environ, source):
+    """``source`` is an environment variable, or "application" for the application's INI file.
+
+    It would override the saved value, so the error must name it, and nothing may be written.
+    """
     if source == "application":
         source = str(
             write_ini_file(tmp_path / "application", b"[A]\nSERVERNAME=a;b", "palclient.ini")

@@ -15,6 +15,7 @@ from palclient.platforms.browser import open_outside_bundle
 def test_next_browser_is_tried_when_one_fails(
     monkeypatch, browsers, expected_attempts, expected_success
 ):
+    """Browser "missing" is not installed, "fails" exits with status 1, and any other works."""
     browsers = browsers.split()
     commands = []
 

@@ -114,7 +114,8 @@ def test_windows_lists_physical_adapters_before_virtual_ones(monkeypatch):
 
 
 def test_windows_warns_about_randomized_and_vmware_mac_addresses(monkeypatch):
-    # MAC address: (name, is_physical)
+    # MAC address: (name, is_physical). The prefix 7A has the "locally administered" bit, as random
+    # addresses do, and 005056C0 is the prefix of VMware's host adapters.
     adapters = {
         "A40000000001": ("Ethernet", True),
         "7A0000000002": ("Wi-Fi", True),

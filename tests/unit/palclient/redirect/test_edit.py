@@ -84,6 +84,7 @@ def test_section_hidden_by_bom_is_changed_with_its_duplicate(tmp_path: Path) -> 
 
     Both sections get the new value, even if the second has it already.
     """
+    # The repeated key in the first section must stay unchanged. %s is the second section's value.
     template = (
         f"\ufeff[A]\r\nSERVERNAME={OLD_TRIAD}\r\nSERVERNAME=x\r\n\r\n[A]\r\nSERVERNAME=%s\r\n"
     )

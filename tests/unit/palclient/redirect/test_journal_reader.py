@@ -147,8 +147,8 @@ def test_history_restarts_if_edited_file_has_original_servername(
 ):
     """Two runs change one file. An undo must keep an edit that was made between them.
 
-    If the second run finds the original SERVERNAME ("lic2") in a file with another digest, the
-    first change is dropped from the history.
+    The first run finds SERVERNAME "lic2" and the file digest "bb". If the second finds "lic2" with
+    another digest, the file was reset and edited, so only the second change is kept for the undo.
     """
     records = encode_change_record(n=0, old="lic2", old_sha256="bb")
     records += encode_change_record(n=1, old=second_old, old_sha256=second_digest)

@@ -417,6 +417,10 @@ def test_add_skips_unrelated_files_unless_passed_explicitly(run_redirect):
 
 @pytest.mark.parametrize("report", ["report.csv", "report.json"])
 def test_retries_remember_whether_file_was_searched_or_explicit(run_redirect, report):
+    """``--only-failed REPORT`` skips an unrelated file only if a search had found it.
+
+    Each failed run saves its report as both CSV and JSON. ``report`` is the one to retry from.
+    """
     # A NUL byte makes both files fail, in the first run and in the retry.
     write_pc_files(dict.fromkeys(["odbc.ini", ".odbc.ini"], "[License]\nSERVERNAME=lic1\0"))
     for arguments in (["pc", "pc/.odbc.ini"], ["--only-failed", report]):

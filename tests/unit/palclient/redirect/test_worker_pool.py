@@ -75,7 +75,7 @@ def test_sequential_tasks_reuse_one_thread():
 
 
 def test_hung_jobs_time_out_and_remaining_jobs_complete(hang):
-    """Six jobs hang, although the pool runs only two at a time."""
+    """Six jobs hang in a pool that runs two at a time. The 50 "z" jobs must still complete."""
 
     def work(task, _):
         if task[0] != "z":
@@ -177,7 +177,7 @@ def test_closing_results_waits_for_running_job_and_skips_queued_tasks():
         if task == "slow":
             slow_job_started.set()
             wait_until(lambda: not is_wanted(), "the pool is closed")
-            sleep(0.02)
+            sleep(0.02)  # Finish late, so that `close` has to wait.
         finished.append(task)
 
     results = make_pool(work, ["fast", "slow", "queued"], jobs=1).results()

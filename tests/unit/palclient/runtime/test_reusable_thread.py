@@ -50,6 +50,10 @@ def test_no_job_is_lost_while_idle_thread_exits(monkeypatch):
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
 def test_forked_child_runs_job_and_exits_despite_idle_thread():
+    """The parent's idle worker thread does not exist in a forked child, which must not use it.
+
+    The program prints the child's exit status, which is 0 if its job ran.
+    """
     program = """
 import os, threading
 from palclient.runtime import reusable_thread

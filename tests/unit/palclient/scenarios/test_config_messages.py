@@ -106,7 +106,8 @@ def _run_ini_scenario(text: str, options: list[str]) -> str:
 def _run_find_scenario(text: str, directory: Path) -> str:
     """Search for SERVERNAME, and return the list of places searched as text.
 
-    Each line of ``text`` sets up ``variable NAME=VALUE`` or ``file PATH=CONTENT``.
+    Each line of ``text`` sets up ``variable NAME=VALUE`` or ``file PATH=CONTENT``. In a VALUE,
+    "FOLDER" stands for ``directory``. The registry is empty.
     """
     environ: dict[str, str] = {}
     for line in text.split("\n"):

@@ -191,6 +191,7 @@ def test_suspicious_state_dir_causes_warning_but_is_used_literally(
     assert message in warning
     assert settings_from_flags("--config", ini_path).state_dir == ini_path.parent / value
 
+    # A running server gives the same warning when it rereads the setting.
     start_with_settings(server, "state-dir = state")
     write_settings(ini_path, f"state-dir = {value}")
     assert warning in command_warnings(server, "reread")
@@ -259,6 +260,10 @@ def test_port_in_use_error_points_to_listen_setting(ini_path):
 def test_warnings_name_ini_key_instead_of_flag_in_every_command(
     server, ini_path, run_check, capsys
 ):
+    """Access keys and allow-plain each need TLS, so their two warnings advise adding tls-cert.
+
+    The offline check, the service command and a running server must all name the INI key.
+    """
     ini_path.with_name("keys.txt").write_text(ACCESS_KEY)
     lines = "state-dir = state", "access-keys = keys.txt", "allow-plain = yes"
     _, warnings = run_check(*lines)

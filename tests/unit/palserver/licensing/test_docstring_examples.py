@@ -55,7 +55,10 @@ def test_two_holders_are_relocated_to_free_highest_version_seat():
 
 
 def test_holder_is_relocated_out_of_full_overlapping_orders():
-    """Seats 0, 1 and 3 share a limit of two users, so Ann must move to seat 2 to unblock 3."""
+    """Seats 0, 1 and 3 belong to overlapping orders, which allow two checkouts in total.
+
+    Only seat 3 covers 2.0. To grant it, the lease "ann" must move to the independent seat 2.
+    """
     master = make_master("1.0 permanent 4")
     lines = (
         PoolLicenseLine(version="1.0", seats=2, overlap_group="A"),
@@ -82,7 +85,10 @@ def test_reserved_highest_version_seat_is_offered_last(reserved, expected_order)
 
 
 def test_newer_seat_running_old_version_counts_as_free_unless_borrowed():
-    """A lease of 1.0 can be moved to a free 1.0 seat, but those seats cannot be borrowed."""
+    """A 2.0 seat that runs 1.0 counts as free if its holder could move to a 1.0 seat.
+
+    A borrower cannot move, because only the 2.0 line allows borrowing.
+    """
     master = make_master("1.0 permanent 5", "2.0 permanent 2 BORROW")
     master.checkout("many", version="1.0", count=5)
     assert master.checkout("old", version="1.0") == 201

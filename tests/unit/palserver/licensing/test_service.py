@@ -324,7 +324,10 @@ def test_requests_depending_on_unreplicated_write_wait_for_it(triad: InMemoryTri
 
 
 def test_deposed_masters_unreplicated_grant_is_discarded(triad: InMemoryTriad) -> None:
-    """The pool has two seats. The new master grants both, which holds after the old one rejoins."""
+    """An isolated master grants both seats to "a", but cannot replicate that.
+
+    Its successor grants them to "b", which must keep them when the old master takes over again.
+    """
     triad.isolate(PRIMARY)
     token = triad.send_request(PRIMARY, replace(CHECKOUT_A, count=2))
     triad.advance(FAILOVER_S + 0.1)

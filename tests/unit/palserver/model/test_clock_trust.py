@@ -40,7 +40,7 @@ def test_corrected_clock_jump_loses_no_seats_or_history(server, jump_s, restart)
         server.stop()
         server.start()
     server.advance(5 * HOUR_S)
-    server.advance(4 * DAY_S / 1000)
+    server.advance(4 * DAY_S / 1000)  # 0.096 hours.
     (warning,) = server.warnings("clock")
     assert f"{abs(jump_s) / DAY_S:.0f} days" in warning
     assert warning in server.read_debug_log()
@@ -182,8 +182,8 @@ def test_jump_to_peers_time_is_accepted_unless_peer_also_jumped():
 def test_two_agreeing_peers_overrule_local_clock(peer_offsets, expected_wall_s, expected_safe_s):
     """If both peers agree with each other but not with the local clock, their time is used.
 
-    Offsets are relative to the local clock. Each peer has an actual offset, and a trusted one that
-    excludes an unconfirmed jump. The safe time follows the trusted ones.
+    Each peer is a pair of offsets from the local clock: its actual one, and a trusted one that
+    excludes an unconfirmed jump. The safe time, by which seats expire, follows the trusted ones.
     """
     monitor = ClockJumpMonitor(wall_s=0.0, elapsed_s=0.0)
     monitor.last_known_peers = [ClockOffsets(*offsets) for offsets in peer_offsets]

@@ -173,7 +173,7 @@ def test_read_only_master_does_not_confirm_return_of_borrowed_seat(tmp_path):
 def test_read_only_master_keeps_refusing_shared_lease_after_license_expires(tmp_path):
     """Two leases share a seat whose license has expired, but their revocation cannot be stored.
 
-    The first refused renewal must leave their group intact, so that the second is refused too.
+    A refused renewal must leave their group intact, so that a retry is refused too.
     """
     with SimulatedServer(tmp_path, "1.0 1-mar-2030 1 DUP_GROUP=U", ttl_s=9 * DAY_S) as server:
         server.start()

@@ -160,6 +160,7 @@ def choose_prefix(state_dir, monkeypatch, default_entries, old_entries, servers=
         servers,
     )
     monkeypatch.setattr(resolver, "_list_prefixes", list_prefixes)
+    # The server is the first of ``servers``, and its cluster ID is "ours".
     return asyncio.run(resolver.find(replace(LOCAL, server=servers[0], servers=servers), "ours"))
 
 

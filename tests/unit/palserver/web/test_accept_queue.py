@@ -87,6 +87,7 @@ def test_queued_handshakes_leave_most_loop_iterations_to_other_work(make_socket_
     monkeypatch.setattr("palserver.web.handshakes.MAX_QUEUE_WAIT_S", float("inf"))
 
     async def count_admitted_in_50_iterations():
+        """Queue 100 handshakes, and return how many start within 50 event loop iterations."""
         scheduler = RequestScheduler(is_store_lagging=lambda: False, write_cost_s=0.0)
         sock, _ = make_socket_pair()
         tasks = [

@@ -69,7 +69,7 @@ class SimulatedQueueServer:
             while self._admitted:
                 self._serve_request(*self._admitted.pop(0))
             self.longest_iteration_s = max(self.longest_iteration_s, self.now - iteration_start)
-            # Skip idle time until the next queue slice or arrival.
+            # Skip idle time until the next queue slice or arrival. Advance by at least 10 us.
             next_at = min(next_at, self._arrivals[0][0] if self._arrivals else NEVER, until)
             self.now = max(self.now + 1e-5, next_at)
         return self

@@ -46,7 +46,7 @@ class MultiLicenseServer(SimulatedServer):
         # The server rejects IDs that were checked in, so each call needs new ones.
         id_prefix = f"{self.true_time_s}-{self.node.master._table.seq}"
         granted_ids = []
-        for number in range(120):
+        for number in range(120):  # An arbitrary upper bound.
             lease_id = f"{id_prefix}-{number}"
             if self.checkout(lease_id, version=version) != 201:
                 break
@@ -186,7 +186,10 @@ def test_superseded_permanent_seats_stay_inactive_beside_renewal(server, kind, i
 
 
 def test_superseded_undated_order_is_served_once_all_others_expire(server):
-    """Today is 2030-03-01: order b, which superseded a, has expired, and c expires tonight."""
+    """Order a has no ISSUED date, so it may be newer than the expired b that superseded it.
+
+    Today is 2030-03-01. Order c is served until it expires tonight, and then a takes over.
+    """
     server.add_order("a", "INCREMENT F 1.0 permanent 9")
     server.add_order("b", "INCREMENT F 1.0 1-jan-2030 2 ISSUED=1-jan-2029 SUPERSEDE")
     assert (

@@ -53,6 +53,7 @@ def test_active_license_is_obsolete_when_replacement_is_added(server, new_name):
     """
     write_license(server, "m.lic", LOCAL_SERVER_LINE)
     server.start()
+    # The default modification time, which m.lic has, is 1000.
     write_license(server, new_name, triad_server_lines(), mtime_s=5)
     assert_advises_removal("m.lic", lambda: server.run(server.admin.reread()))
     server.stop()

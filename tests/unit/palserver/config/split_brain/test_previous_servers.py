@@ -125,7 +125,11 @@ def test_triad_member_classifies_previous_server_by_status(
 
 
 def test_lower_address_starts_first_when_servers_wait_for_each_other():
-    """A server waits for a peer that it classifies as "starting" or "blocking", but not "idle"."""
+    """Two standalone servers each wait for the other, so the lower address breaks the tie.
+
+    `classify_first` returns how ``local`` classifies its peer. It waits for one that is "starting"
+    or "blocking", but not "idle".
+    """
     lower, higher = (
         make_status(address, triad=[address], defers_to=[PEER_B, PEER_C])
         for address in (PEER_B, PEER_C)
@@ -309,8 +313,8 @@ def test_server_resumes_in_new_term_or_read_only_after_pause(
 ):
     """A server pauses while its old triad's master runs, and resumes when that master stops.
 
-    It must begin a new election term, or become read-only if it cannot store one. If it wrote in
-    the same term again, it would mistake its stored seats for pending writes.
+    It must resume in a new election term, because in the old one it would mistake its stored seats
+    for pending writes. If it cannot store a new term, it must become read-only.
     """
     old_peers.statuses = []  # All are down.
     assert server.start().checkout("a") == 201
@@ -695,6 +699,7 @@ def test_previous_peers_are_recovered_from_old_release_state_files(server, sourc
     Their addresses come from the list of past masters, the etcd member's config, or debug.log.
     """
     state_dir = server.settings.state_dir
+    # Each past master is (address, end time). For other sources, only this server is listed.
     masters = (
         {"1": (PEER_B, 5.0), "2": (PEER_C, 0.0)} if source == "masters" else {"1": (LOCAL, 0.0)}
     )
@@ -706,6 +711,7 @@ def test_previous_peers_are_recovered_from_old_release_state_files(server, sourc
         members = "a=https://127.0.0.1:2380,b=https://b:2380,c=https://c:2380"
         (state_dir / "etcd" / "etcd.yaml").write_text(json.dumps({"initial-cluster": members}))
     elif source == "log":
+        # The log also names an earlier peer, "gone", which must be ignored.
         log = [f"10:00:00 (acme) Connected to {host}\n" for host in ("gone", "b", "c", "b")]
         (state_dir / "debug.log").write_text("".join(log))
 

@@ -19,10 +19,14 @@ def count_grants(master, holder, **fields):
 
 @pytest.mark.parametrize("extra_line", ["", "\nINCREMENT A acme 1 permanent 5"])
 def test_shrunk_license_grants_nothing_until_usage_drops_below_it(extra_line):
-    """The license shrinks from five seats to two while its fourth and fifth seats are held."""
+    """The license shrinks from five seats to two while its fourth and fifth seats are held.
+
+    Free seats of an older version (``extra_line``) must make no difference.
+    """
     master = DispatcherHarness("INCREMENT A acme 2 permanent 5" + extra_line)
     assert count_grants(master, "ann", version="2") == 5
 
+    # Ann's five leases have the IDs "ann0" to "ann4".
     master.checkin("ann0", "ann1", "ann2")
     master.reread("INCREMENT A acme 2 permanent 2" + extra_line)
     assert count_grants(master, "bob", version="2") == 0

@@ -233,10 +233,15 @@ def test_shared_seat_is_borrowed_unless_free_seat_lasts_longer(
 
 
 def test_shared_borrowed_seat_is_not_relocated_to_expiring_line():
-    """Cy needs Ann's 2.0 seat. The 1.0 line outlasts her borrow, but not her lease "guest"."""
+    """Cy needs the 2.0 seat, which Ann has borrowed and still shares with her lease "guest".
+
+    The 1.0 line expires after her borrow period but could cut that lease short, so she is moved
+    only once "guest" is checked in.
+    """
     expiring_line = "INCREMENT A acme 1.0 5-jan-2030 1 BORROW DUP_GROUP=U SIGN=AB\n"
     permanent_line = "INCREMENT A acme 2.0 permanent 1 BORROW DUP_GROUP=U SIGN=CD\n"
     master = DispatcherHarness(expiring_line + permanent_line)
+    # Bob occupies the 1.0 seat for now, so that Ann gets the 2.0 seat.
     assert master.checkout("bob", holder="bob") == 201
     assert master.checkout("held", holder="ann") == 201
     assert master.checkout("guest", holder="ann") == 201

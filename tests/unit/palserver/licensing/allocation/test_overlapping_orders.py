@@ -258,7 +258,10 @@ def test_sort_keyword_overrides_preferred_order():
 def test_sort_is_advised_if_old_version_users_can_block_upgrade(
     v1_keywords, v2_keywords, is_advised
 ):
-    """Users cannot be moved off the upgrade's seats if that changes vendor string or sharing."""
+    """Users of 1.0 may fill the 2.0 seats, and cannot be moved if they would lose their terms.
+
+    If so, validation advises adding ``sort=1`` to the 1.0 line, so that it is used first.
+    """
     files = [
         replace(read_license_file(f"{LICENSE_HEADER}{line}".encode()), path=f"{number}.lic")
         for number, line in enumerate(
@@ -384,7 +387,10 @@ def test_include_rule_for_upgrade_version_does_not_restrict_old_one():
 def test_overdraft_counts_only_toward_its_own_order(
     preferred_order, other_order, options, total, overdraft
 ):
-    """The total is the largest order including its overdraft, which cannot be borrowed."""
+    """Of two overlapping orders, the larger one including its overdraft sets the ``total``.
+
+    ``overdraft`` is the part of it that exceeds both regular seat counts, and cannot be borrowed.
+    """
     files = [
         f"FEATURE A acme 1.0 permanent {preferred_order} BORROW",
         f"FEATURE A acme 1.0 31-dec-2030 {other_order} BORROW",
@@ -500,7 +506,10 @@ def test_preferred_suite_is_used_before_non_preferred_package():
 
 
 def test_preferred_suite_is_used_when_standalone_line_is_full():
-    """Ann takes the standalone seat. Only the suite lets Bob's two checkouts share a seat."""
+    """Ann takes the standalone seat. The expiring package and the permanent suite also have A.
+
+    Bob must get the suite's seat: it is the only one that his two checkouts can share.
+    """
     suite = (
         package_lines("A:2.0", "permanent", count=1, attributes="OPTIONS=SUITE") + " DUP_GROUP=U"
     )

@@ -257,6 +257,7 @@ def test_display_group_from_older_release_is_shared_only_on_its_host():
     master.checkout("1", holder="ann@x")
 
     # Store the seat under the group name of an older release, which did not include the host.
+    # The name is a hash of (feature, version, suite, sharing key).
     group = sha256(b"('A', '1', '', [('display', '')])").hexdigest()[:GROUP_DIGITS]
     (seat,) = master.table.records()
     grant = replace(seat.grant, holder_json=encode_holder(seat.grant.holder, group, float("inf")))

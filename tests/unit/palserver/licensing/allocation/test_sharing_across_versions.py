@@ -271,6 +271,7 @@ def test_sharing_after_reread_does_not_exceed_seats_per_version(direction, resta
     users = "abcdefghij"
     assert checkout_for_users(master, users=users, version="1.0") == 10
 
+    # A direction of -1 reverses the order of the two license files.
     master.reread(
         [license_line("1.0", seats=10), license_line("2.0", seats=2, kind=kind)][::direction]
     )
@@ -287,13 +288,17 @@ def test_sharing_after_reread_does_not_exceed_seats_per_version(direction, resta
 
 
 def test_shared_seat_counts_under_highest_version_after_reread():
-    """Users a and b run both versions on one seat each, which fills the new 2.0 line."""
+    """Users a and b each run 1.0 and 2.0 on one shared seat, and c runs only 1.0.
+
+    A reread leaves two 2.0 seats. Both must count as taken by a and b, even after a restart.
+    """
     master = MultiLicenseDispatcherHarness([license_line("2.0", seats=3)])
     assert checkout_for_users(master, users="abc", version="1.0") == 3
     assert checkout_for_users(master, users="ab", version="2.0") == 2
 
     master.reread([license_line("1.0", seats=3), license_line("2.0", seats=2, kind="INCREMENT")])
     assert checkout_for_users(master, users="cd", version="2.0") == 0
+    # User a needs no further seat for a version that the 2.0 seat covers.
     assert checkout_for_users(master, users="a", version="1.5") == 1
 
     master.restart()
@@ -375,7 +380,10 @@ def test_old_version_borrow_keeps_newer_seat_after_renumbering():
 
 
 def test_excess_borrowed_seats_do_not_block_newer_version():
-    """Three seats are borrowed, but the new license allows borrowing only one."""
+    """Three seats are borrowed, but the new license allows borrowing only one.
+
+    The other two must count against ordinary 1.0 seats, which leaves both 2.0 seats free.
+    """
     master = MultiLicenseDispatcherHarness([license_line("1.0", seats=3, terms="BORROW")])
     assert master.checkout_until_denied(version="1.0", for_s=DAY_S) == 3
     add_ons = [

@@ -181,6 +181,7 @@ def test_client_and_server_detect_same_tampered_lines(old: str, new: str) -> Non
 
 
 def test_superseded_and_uncounted_lines_provide_no_seats() -> None:
+    # Lines 5 and 6 license RISK_IND80. The two appended lines are 7 and 8.
     license_file = parse_license(
         UNSIGNED_LICENSE.replace("FEATURE", "INCREMENT")
         + "INCREMENT RISK_IND80 palisade 9.0 permanent 3 SUPERSEDE ISSUED=1-jan-2025\n"

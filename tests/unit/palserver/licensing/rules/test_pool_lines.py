@@ -120,6 +120,7 @@ def test_superseded_package_and_excess_components_are_not_served(monkeypatch):
         "A": 2,
         "NEW": 1,
     }
+    # One warning is for the second line's component, and one for the superseded package.
     assert len(list_unenforced_settings(license_file, None)) == 2
 
 

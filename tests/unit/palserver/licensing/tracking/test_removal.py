@@ -69,6 +69,7 @@ def test_after_grace_period_only_leases_covered_by_other_line_renew(new_license,
     assert len(master.renew(*"123")) == 3
 
     master.advance(1)
+    # Retrying the first checkout succeeds only if all three leases are still covered.
     assert master.checkout("1", version="1") == (200 if surviving_leases == 3 else "expired")
     assert len(master.renew(*"123")) == master.table.seats_in_use("A") == surviving_leases
 

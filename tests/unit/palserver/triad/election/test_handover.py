@@ -79,6 +79,7 @@ def test_report_that_is_withdrawn_after_stall_is_ignored():
     policy = HandoverPolicy()
     poll_as_master(policy, [0], stranded_term=0)
     for stall_ends_at in (10, 20):
+        # By default, a poll finds the standby's report. With `stranded_term=0`, it finds none.
         poll_as_master(policy, [stall_ends_at])
         poll_as_master(policy, [stall_ends_at + 0.3], stranded_term=0)
     assert not policy.stepped_aside_term

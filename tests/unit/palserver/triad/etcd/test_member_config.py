@@ -13,5 +13,6 @@ def test_renamed_member_with_same_key_keeps_current_hostname():
         ]
 
     current = make_members(a="1", b="2", c="3")
+    # The new license renames b and c, which keep their keys, and replaces a with d.
     licensed = make_members(B="2", C="3", d="4")
     assert reconcile_members(current, licensed) == make_members(b="2", c="3", d="4")

@@ -77,8 +77,9 @@ def test_version_mismatch_is_reported_even_after_older_members_crash():
     async def post(request):
         if not versions[request.url]:
             raise EtcdError("connection refused")
+        # With its peers down, a member has no leader, and rejects requests that require one.
         if not all(versions.values()) and "grpc-metadata-hasleader" in request.headers:
-            raise EtcdError("no leader", 14)
+            raise EtcdError("no leader", 14)  # gRPC status UNAVAILABLE.
         return {"version": versions[request.url]}
 
     etcd = EtcdClient(list(versions), "", timeout_s=1)

@@ -85,10 +85,11 @@ class StubEtcdMember:
 
         The next ``stale_reads`` quorum reads report an outdated revision.
         """
+        # Status requests and serializable reads are served locally. All others need a quorum.
         is_local = request.path == "maintenance/status" or request.body.get("serializable")
         if not self.is_up or not (self.has_quorum or is_local):
             raise EtcdError("no response in time")
-        if request.path == "kv/txn":
+        if request.path == "kv/txn":  # A write.
             self.writes += 1
             return {"header": {}}
         header = {"revision": self.revision, "member_id": member_id}
@@ -97,6 +98,7 @@ class StubEtcdMember:
             header["revision"] -= 1
         if request.path == "maintenance/status":
             return {"header": header, **self.status}
+        # What remains is a read of the checkpoint.
         assert b64decode(request.body["key"]).decode() == KEY_PREFIX
         entry = {
             "key": b64encode(f"{KEY_PREFIX}{LOCAL.name}".encode()),

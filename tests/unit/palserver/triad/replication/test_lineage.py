@@ -57,9 +57,12 @@ def test_unknown_metadata_key_is_ignored():
     "founded_s", [0.0, DEFAULT_CREATION_TIME_S + 5e7], ids=["grown", "founded"]
 )
 def test_term_after_restore_increases_with_time_and_tolerates_bad_clock(founded_s):
-    """Restoring the same backup twice must not reuse a term."""
+    """Restoring the same backup twice must not reuse a term.
+
+    ``founded_s`` is the cluster's creation time. If it is 0, the default creation time applies.
+    """
     backup = SeatTableLineage(WriteId(term=7, token="t"), SeatTableMetadata(founded_s=founded_s))  # noqa: S106 - no secret
-    now_s = DEFAULT_CREATION_TIME_S + 6e7
+    now_s = DEFAULT_CREATION_TIME_S + 6e7  # Months or years after the creation.
     # The term grows by one every two minutes.
     assert backup.term_after_restore(now_s + 3600) > backup.term_after_restore(now_s) + 20
     # With a clock in 1970, it still skips 1,000 terms.
@@ -70,9 +73,9 @@ def test_term_after_restore_increases_with_time_and_tolerates_bad_clock(founded_
 
 
 def test_first_election_without_metadata_row_counts_as_gap():
-    """A replica that receives the first election without its metadata must detect the loss.
+    """A replica must detect that the metadata row of the first election is missing.
 
-    That row has the cluster ID. A copy without it would give the triad a new one after a restore.
+    That row has the cluster ID. Restoring from a copy without it would give the triad a new ID.
     """
     empty = SeatTableLineage()
     elected = empty.with_new_term(1, servers=["a", "b", "c"], wall_s=0.0, local_meta=empty.meta)

@@ -33,7 +33,9 @@ def make_watch_events(*writes):
 @pytest.fixture
 def writes():
     """The etcd rows of four consecutive writes: an election, two grants and another election."""
+    # An election takes the term, the server IDs, the wall-clock time and the local metadata.
     term_1 = SeatTableLineage().with_new_term(1, ["a"], 5.0, SeatTableMetadata())
+    # Each grant has a placeholder seat row, and rows with the ID and the size of its write.
     grants = [
         {
             f"table/held/{number}": b"[]",

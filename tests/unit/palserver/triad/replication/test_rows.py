@@ -56,6 +56,7 @@ def test_incremental_and_full_replication_match_master_table(seed):
 
 
 def test_tombstone_rows_are_pruned_at_limit_before_they_expire():
+    """30,000 check-ins arrive before any tombstone expires. etcd must not store them all."""
     master = SeatTableCache()
     etcd_rows = {}
     for op in range(30):
@@ -128,6 +129,7 @@ def test_only_expired_tombstone_rows_are_deleted_and_only_once():
     cache = SeatTableCache()
 
     def check_in(op, now):
+        """Add a tombstone that lasts 60 s, and return the changed rows (None if deleted)."""
         tombstones = [make_tombstone(str(op), op)]
         return cache.apply_records(tombstones, WriteId(term=1, writes=op), now, tombstone_ttl_s=60)
 
