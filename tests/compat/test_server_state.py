@@ -128,7 +128,7 @@ def test_server_warns_if_clock_is_behind_released_clock_json(fixture_dir, tmp_pa
 
 
 @since_0_3_0
-def test_released_order_add_on_and_access_keys_file_still_work(fixture_dir, tmp_path):
+def test_current_server_loads_licenses_and_access_keys_of_release(fixture_dir, tmp_path):
     """The current server accepts license files and an access keys file from an earlier release.
 
     The order has three seats and the add-on two, so granting five shows that both were loaded.

@@ -120,7 +120,7 @@ def test_plain_os_error_is_reported_as_network_failure() -> None:
     assert result.sent is True
 
 
-class BuggyMockHandler:
+class ExceptionRaisingStubMaster:
     """An ``httpx.MockTransport`` handler that acts as a master, but has a bug.
 
     It raises ZeroDivisionError for the first ``times`` requests with the HTTP method ``method``.
@@ -150,7 +150,7 @@ class BuggyMockHandler:
 
 def test_unexpected_transport_exception_propagates_without_failover() -> None:
     """The checkout (PUT) may have been granted, so a check-in (DELETE) must follow."""
-    master = BuggyMockHandler("PUT", times=1)
+    master = ExceptionRaisingStubMaster("PUT", times=1)
     with Client("1@a,2@b,3@c", transport=httpx.MockTransport(master)) as client:
         with pytest.raises(ZeroDivisionError, match="mine"):
             client.checkout("X")
@@ -160,7 +160,7 @@ def test_unexpected_transport_exception_propagates_without_failover() -> None:
 
 def test_unexpected_transport_exception_propagates_from_async_checkout() -> None:
     """The checkout (PUT) may have been granted, so a check-in (DELETE) must follow."""
-    master = BuggyMockHandler("PUT", times=1)
+    master = ExceptionRaisingStubMaster("PUT", times=1)
 
     async def main() -> None:
         async with AsyncClient("1@a,2@b,3@c", transport=httpx.MockTransport(master)) as client:
@@ -177,7 +177,7 @@ def test_unexpected_exception_during_renewal_is_logged_and_retried(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """The first renewal (POST) raises. The renewal thread must survive, as all leases need it."""
-    master = BuggyMockHandler("POST", times=1)
+    master = ExceptionRaisingStubMaster("POST", times=1)
     events: list[Event] = []
     with (
         caplog.at_level(logging.ERROR, logger="palclient"),

@@ -142,9 +142,13 @@ def test_trial_lease_prefers_free_seat_to_unused_borrowed_seat(app):
 
 
 @pytest.mark.parametrize("has_trial, fallback_source", [(False, None), (True, "trial")])
-def test_expired_license_switches_to_seat_once_server_is_configured(
+def test_lease_moves_from_expired_license_to_newly_configured_server(
     app, has_trial, fallback_source
 ):
+    """When its node-locked license expires, the lease falls back to the trial if there is one.
+
+    Either way, it must get a floating seat without a restart once an INI file names a server.
+    """
     app.install_license({"expires": TODAY})
     app.scenario.admin.ini_path.unlink()
     app.sleep_until_midnight(before_s=1.5)

@@ -76,7 +76,11 @@ def set_clock(history, randoms):
 
 
 def reread(history, randoms):
-    """Install a random license on one or all servers, and run ``reread`` on one."""
+    """Imitate an administrator who changes the license, but rereads it on only one server.
+
+    ``randoms`` select that server, the seat count, the failover settings, and whether the other
+    servers also get the new file (70% of the time).
+    """
     text = history.build_license(
         seats=1 + int(randoms[1] * history.profile.seats),
         primary_is_master=randoms[2] < 0.5,

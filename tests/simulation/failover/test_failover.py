@@ -159,9 +159,11 @@ def run_checkout_scenario(node_lines: list[str], options: dict[str, str]) -> lis
         ).grant
         outcome = f"granted by {grant.node} in term {grant.term}"
     except PalError as error:
+        # If a server may have granted the request after all, the client must cancel its ID.
         outcome = f"{type(error).__name__}: {error}" + (
             "\n(the id is given up)" if triad.progress.may_hold_seats else ""
         )
+    # No scenario may make the client flood the servers.
     assert triad.peak_request_rate() <= MAX_REQUESTS_PER_S
     return [*triad.trace, f"{triad.elapsed_s:8.3f} {outcome}"]
 

@@ -251,7 +251,7 @@ class FakeTriadSimulation(BaseTriadSimulation):
         )
 
     def _copy_seats(self, randoms: tuple[float, ...]) -> Callable[[], None]:
-        """Copy one client's borrowed seats to another, which tampers with owner and expiry.
+        """Let one client steal another's borrowed-seat files, which it must not be able to use.
 
         Return the fault's undo function, which does nothing.
         """
@@ -265,7 +265,7 @@ class FakeTriadSimulation(BaseTriadSimulation):
                 # verifies signatures can detect this, so the others do not attempt it.
                 edited_response = json.loads(seat.answer) | {"nonce": thief.owner.nonce(seat.id)}
                 copy = values.replace(copy, answer=json.dumps(edited_response))
-            # An edited expiry alone invalidates a file, which would mask the other checks.
+            # Try each stolen file twice: with its original expiry, and extended by an hour.
             thief.copied_seats += [copy, values.replace(copy, until=seat.until + 3600)]
         return lambda: None
 

@@ -187,17 +187,17 @@ def test_budget_limits_concurrency_and_reuses_seats_of_killed_tasks(triad: FakeT
         SeatBudget("RUSK", 2, servers=triad.servername)
 
 
-def test_only_newest_task_fails_renewal_when_budget_loses_seat(
+def test_only_newest_task_fails_renewal_when_shared_pool_shrinks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Two tasks each use one of a budget's two seats. The older task keeps the last seat."""
+    """A Ray actor assigns two seats to two tasks. If one is lost, the older task continues."""
     from palclient.integrations import ray
 
     seat_pool = SimpleNamespace(count=2)
     monkeypatch.setattr(ray, "SharedSeatPool", lambda *_, **__: seat_pool)
 
     async def renew_after_losing_seat() -> list[bool]:
-        """Lend two seats, shrink the pool to one, and return whether each task can still renew."""
+        """Assign two seats, shrink the pool to one, and return whether each task can renew."""
         lender = ray.LenderActor(loan_s=30.0)
         await lender.begin(FEATURE, 2, {})  # two seats, with no other checkout arguments
         assignment_ids = [await lender.borrow(), await lender.borrow()]

@@ -61,6 +61,10 @@ def test_renewal_retry_delay_is_constant_and_scales_with_ttl(ttl_s: float, probe
     assert policy.stagger_s <= policy.probe_s
 
 
+def test_renewal_retry_never_becomes_busy_loop() -> None:
+    assert RetryPolicy().within(ttl_s=0.0).delay_s(1, no_jitter) > 0
+
+
 def test_policy_converts_any_numeric_type_to_float() -> None:
     """Multiplying a Decimal by a float would fail later, in a background thread."""
     policy = RetryPolicy(
