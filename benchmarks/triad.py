@@ -102,8 +102,8 @@ def start_triad_with_seats(seats, directory, etcd, stack):
     triad = stack.enter_context(PalserverTriad(directory, etcd, "--ttl", TTL_S))
     triad.write_license(X=f"permanent {POOL_SIZE}")
 
-    # Divide the checkouts among at most 200 connections.
-    clients = min(seats, 200)
+    # A busy server rejects checkouts once a single address has more than 64 of them queued.
+    clients = min(seats, 50)
     requests = [
         islice(load.checkout_requests(next(_client_numbers)), seats // clients)
         for _ in range(clients)
