@@ -450,6 +450,13 @@ def test_return_after_unconfirmed_extension_frees_seat(make_pool, version, fault
     assert no_borrow_files_remain() is True
 
 
+def is_extension_settled(borrowed_seat):
+    """Return whether the seat's metadata file is readable and has no pending extension."""
+    store = borrowed_files.BorrowedSeatStore(Path(borrowed_seat.path), content="not loaded")
+    metadata = store.read_metadata()  # None while Windows is replacing the file
+    return metadata is not None and metadata.extension is None
+
+
 @pytest.mark.parametrize("fault, expected_days", [("response lost", 2), ("request delayed", 1)])
 def test_lease_resolves_unconfirmed_extension_after_network_recovers(
     make_pool, fault, expected_days
@@ -464,10 +471,7 @@ def test_lease_resolves_unconfirmed_extension_after_network_recovers(
     fail_with_fault(pool, fault, lease.borrow, for_s=2 * DAY_S)
 
     pool.network.is_down = False
-    metadata_file = Path(original_seat.path).with_suffix(".notes")
-
-    # The metadata names the "former" checkout while an extension is pending.
-    wait_until(lambda: "former" not in metadata_file.read_text(), "the extension is settled")
+    wait_until(lambda: is_extension_settled(original_seat), "the extension is settled")
     pool.network.deliver_delayed_request()
     wait_until(
         lambda: (

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.support.systems import needs_linux
 from tests.system.chaos import retry
 from tests.system.chaos.checkers import Violation
 from tests.system.chaos.stalls import StallMonitor, read_thread_waits
@@ -33,7 +34,8 @@ def test_stall_monitor_records_longest_wait(samples, longest_s):
     assert monitor.longest_s == longest_s
 
 
-@pytest.mark.skipif(not Path("/proc/self/schedstat").exists(), reason="Linux only: schedstat")
+@needs_linux("schedstat")  # Wine shows the host's /proc, but has its own process IDs
+@pytest.mark.skipif(not Path("/proc/self/schedstat").exists(), reason="the kernel has no schedstat")
 def test_read_thread_waits_lists_threads_of_running_process_only():
     # The first field is the thread ID, which equals the pid for the main thread.
     assert next(read_thread_waits(os.getpid()))[0] == str(os.getpid())
