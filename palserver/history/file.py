@@ -109,6 +109,7 @@ class HistoryDatabase:
 
     def create(self) -> None:
         """Create the file and its ID ahead of any write. Failures are left for `add` to report."""
+        self.close()  # An open connection may refer to a file that has been replaced.
         with suppress(Exception), self._open() as db:
             new_id = secrets.token_hex(8)
             db.execute(

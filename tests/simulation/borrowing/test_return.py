@@ -9,6 +9,7 @@ from palclient.client.sources.borrowed import files
 from tests.simulation.borrowing.helpers import record_validity
 from tests.support.simulated.borrowing import HOUR_S, config_error_reason
 from tests.support.simulated.clients import TTL_S
+from tests.support.systems import IS_WINDOWS
 
 
 @pytest.mark.parametrize("by_lease", [True, False])
@@ -131,7 +132,8 @@ def test_expired_seat_of_open_lease_can_be_returned_offline(borrower):
     borrower.set_network_fault("offline")
     borrower.simulation.suspend_clients(HOUR_S + 1)
     borrower.simulation.current_process.client.return_borrowed("F", timeout=1)
-    assert borrower.stored_file_suffixes() == []
+    # Windows cannot delete the lock file, which the lease still has open.
+    assert borrower.stored_file_suffixes() == ([".lock"] if IS_WINDOWS else [])
 
 
 def test_offline_return_emits_no_event_and_leaves_seat_shareable(make_borrower, events):

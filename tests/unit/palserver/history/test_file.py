@@ -53,3 +53,11 @@ def test_write_spanning_days_reports_earliest_day_to_listener(database):
     database.on_add = Mock()
     database.add([make_row("2030-03-01"), make_row("2030-02-27"), make_row("2030-02-28")], NOW_S)
     database.on_add.assert_called_once_with("2030-02-27")
+
+
+def test_create_after_write_leaves_no_connection_open(database, tmp_path):
+    """On Windows, an open connection prevents moving or deleting the file."""
+    database.add([make_row()], NOW_S)
+    database.create()
+    # SQLite deletes the write-ahead log when the last connection closes.
+    assert [path.name for path in tmp_path.iterdir()] == ["history.db"]
