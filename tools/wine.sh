@@ -8,6 +8,12 @@
 # WINE_HOME is the installation directory, which several checkouts can share.
 set -euo pipefail
 
+# Debian's Wine has no preloader, so a randomly placed heap can take an address that Wine needs.
+# A process then fails to start, with error 1359. Some containers forbid setarch.
+if [[ -z ${WINE_FIXED_ADDRESSES:-} ]] && setarch --addr-no-randomize true 2>/dev/null; then
+    WINE_FIXED_ADDRESSES=1 exec setarch --addr-no-randomize bash "${BASH_SOURCE[0]}" "$@"
+fi
+
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 home=${WINE_HOME:-$root/.venv-wine}
 python=$home/prefix/drive_c/Python
