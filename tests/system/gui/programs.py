@@ -87,10 +87,18 @@ def text(widget):
         return f"[{{widget.get()}}]"
     return str(widget["text"]) if isinstance(widget, tk.Label | ttk.Button) else ""
 
+def has_default_button(widget):
+    is_default = isinstance(widget, ttk.Button) and str(widget["default"]) == "active"
+    return is_default or any(map(has_default_button, widget.children.values()))
+
 def poll_dialogs():
     root.after(10, poll_dialogs)
     for dialog in dialogs():
         focus = str(root.tk.call("focus"))
+        # On Windows, a new window has the focus itself until its widgets appear. Report no focus
+        # until then, or the driver would mistake the initial focus for the result of its Tab.
+        if focus == str(dialog) and has_default_button(dialog):
+            focus = None
         widgets = list(walk(dialog))
         report_and_run_commands(
             title=dialog.title(),
