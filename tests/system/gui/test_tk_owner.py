@@ -1,4 +1,4 @@
-"""The Tk dialog's relation to the application's window."""
+"""The Tk dialog's owner and keyboard focus while it opens."""
 
 import pytest
 
@@ -30,3 +30,34 @@ def test_dialog_belongs_to_parent_that_is_not_mapped_yet(user_environment):
     with PythonProcess(PRINT_DIALOG_OWNER_PROGRAM, environment=user_environment) as child:
         # "." is Tk's name for the root window.
         assert child.wait_for_line("owner:") == "owner: ."
+
+
+# Updates the dialog when its window is on the screen but its buttons are not yet.
+REPLACE_BUTTONS_WHILE_OPENING_PROGRAM = """
+import tkinter
+from tkinter import ttk
+from palclient.dialog.pages.model import ButtonAction, Page, PageKind
+from palclient.dialog.views.tk.view import TkView
+
+root = tkinter.Tk()
+view = TkView(root)
+view.draw("Title", Page(state=PageKind.REFUSED, heading="First", default=ButtonAction.CONNECT))
+(dialog,) = root.winfo_children()
+while not dialog.winfo_viewable():
+    root.tk.dooneevent()
+view.is_open()  # requests the keyboard focus for the Connect button
+
+view.draw("Title", Page(state=PageKind.REFUSED, heading="Second", default=ButtonAction.RETRY))
+for _ in range(1000):
+    view.run_events(10)
+    if isinstance(focused := root.focus_get(), ttk.Button):
+        break
+print("focus:", focused and focused["text"])
+"""
+
+
+def test_dialog_gets_focus_if_its_buttons_are_replaced_while_it_opens(user_environment):
+    require_gui("tkinter")
+    program = REPLACE_BUTTONS_WHILE_OPENING_PROGRAM
+    with PythonProcess(program, environment=user_environment) as child:
+        assert child.wait_for_line("focus:") == "focus: Try again"

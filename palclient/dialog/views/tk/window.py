@@ -486,6 +486,9 @@ class TkWindow:
         widget = self._toplevel.focus_lastfor()
         if not widget or widget is self._toplevel:
             widget = self._get_initial_focus()
+        if not widget.winfo_viewable():
+            # Tk defers the request for such a widget, and drops it if a page update destroys it.
+            self._toplevel.focus_force()
         widget.focus_force()
         with suppress(tk.TclError):  # Another application has grabbed the pointer.
             self._toplevel.grab_set()
