@@ -441,6 +441,10 @@ class ConfigLoader:
         other_environ = other._environment.environ
         return all(environ.get(name) == other_environ.get(name) for name in VARIABLES)
 
+    def has_skipped_file_of(self, other: ConfigLoader) -> bool:
+        """Return whether the search passed the INI file of ``other``, whose SERVERNAME is empty."""
+        return self.config is not None and _is_emptied(other.config, self.config)
+
     def update_from(self, other: ConfigLoader) -> None:
         """Replace this loader's configuration, route and environment with those of ``other``.
 

@@ -296,6 +296,12 @@ class LicenseSourceRefresher(_ServerSeatSwitcher):
             # Store the error in place of the servers, and raise it only if they are needed. A
             # borrowed seat or node-locked license may still work.
             self._route = copy(error)
+        # Blanking SERVERNAME must not move a running lease to another file's servers.
+        client_loader = self.lease_context.config_loader
+        if self._config_loader.has_skipped_file_of(client_loader):
+            assert client_loader.configured_route is not None
+            self._config_loader = client_loader
+            self._route = client_loader.configured_route
         return limits
 
     def _wait_for_borrow_operation(self) -> Flow[None]:

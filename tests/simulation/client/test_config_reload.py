@@ -138,15 +138,26 @@ def test_fallback_ini_takes_effect_10_seconds_after_active_ini_is_removed(
     assert 0 <= scenario.simulation.now - expected_at < 1.5
 
 
-def test_running_client_keeps_servers_when_servername_is_emptied(scenario, monkeypatch):
-    """Emptying first.ini must not move a running lease to the server in the fallback, site.ini."""
+@pytest.fixture
+def first_ini(scenario, monkeypatch):
+    """A copy of site.ini. Both files are in the application's directory."""
     monkeypatch.setattr(
         "palclient.environment.find_application_directory", lambda: str(scenario.directory)
     )
     first_ini = scenario.directory / "first.ini"
     first_ini.write_text(scenario.admin.ini_path.read_text())
+    return first_ini
+
+
+def search_both_files(scenario):
+    """Return the arguments for a client that searches first.ini, and then site.ini."""
     publisher_keys = scenario.admin.client_options["publisher_keys"]
-    client = Client(ini_names=("first.ini", "site.ini"), publisher_keys=publisher_keys)
+    return {"ini_names": ("first.ini", "site.ini"), "publisher_keys": publisher_keys}
+
+
+def test_running_client_keeps_servers_when_servername_is_emptied(scenario, first_ini):
+    """Emptying first.ini must not move a running lease to the server in the fallback, site.ini."""
+    client = Client(**search_both_files(scenario))
     lease = scenario.checkout(client)
     # Only site.ini points to the new server.
     site_servers = scenario.admin.redirect_to_new_server(ONE_SEAT)
@@ -162,15 +173,9 @@ def test_running_client_keeps_servers_when_servername_is_emptied(scenario, monke
     assert str(client.config.servername) == SERVERNAME
 
 
-def test_emptied_servername_affects_new_checkout_but_not_existing_lease(scenario, monkeypatch):
+def test_emptied_servername_affects_new_checkout_but_not_existing_lease(scenario, first_ini):
     """``palclient.checkout`` falls back to site.ini, but must not take the older lease along."""
-    monkeypatch.setattr(
-        "palclient.environment.find_application_directory", lambda: str(scenario.directory)
-    )
-    first_ini = scenario.directory / "first.ini"
-    first_ini.write_text(scenario.admin.ini_path.read_text())
-    publisher_keys = scenario.admin.client_options["publisher_keys"]
-    arguments = {"ini_names": ("first.ini", "site.ini"), "publisher_keys": publisher_keys}
+    arguments = search_both_files(scenario)
     older_lease = scenario.checkout(palclient, **arguments)
     # Only site.ini points to the new server.
     site_servers = scenario.admin.redirect_to_new_server(TWO_SEATS)
@@ -187,6 +192,39 @@ def test_emptied_servername_affects_new_checkout_but_not_existing_lease(scenario
     scenario.simulation.advance(100)
     assert older_lease.valid
     assert site_servers.seats_in_use() == 1
+
+
+@pytest.mark.parametrize("uses_default_client", [True, False])
+def test_refresh_keeps_servers_when_servername_is_emptied(scenario, first_ini, uses_default_client):
+    if uses_default_client:
+        lease = scenario.checkout(palclient, **search_both_files(scenario))
+    else:
+        lease = scenario.checkout(Client(**search_both_files(scenario)))
+    # Only site.ini points to the new server.
+    site_servers = scenario.admin.redirect_to_new_server(ONE_SEAT)
+    first_ini.write_text("[License]\nSERVERNAME=\n")
+
+    # The second call would move the lease if the first had stored the settings from site.ini.
+    lease.refresh()
+    lease.refresh()
+    assert scenario.old_server.seats_in_use() == 1
+    assert site_servers.seats_in_use() == 0
+
+    # A real redirect still moves it.
+    first_ini.write_text(scenario.admin.ini_path.read_text())
+    lease.refresh()
+    assert site_servers.seats_in_use() == 1
+
+
+def test_refresh_uses_servername_variable_after_file_is_emptied(scenario, first_ini, monkeypatch):
+    lease = scenario.checkout(Client(**search_both_files(scenario)))
+    new_servers = scenario.admin.redirect_to_new_server(ONE_SEAT)
+    first_ini.write_text("[License]\nSERVERNAME=\n")
+
+    new_servername = palclient.find_servername(ini=scenario.admin.ini_path).servername
+    monkeypatch.setenv("PALCLIENT_SERVERNAME", str(new_servername))
+    lease.refresh()
+    assert new_servers.seats_in_use() == 1
 
 
 @pytest.mark.parametrize("missing_s", [0, 9, 11])
