@@ -72,7 +72,7 @@ def plan_redirect(
         from_host: change only files that list one of these hosts, with or without their domain;
             they may be patterns (``lic*``). With ``only_from``, either may match.
         ini_names: search directories only for files with these names, ignoring case. Files that
-            ``paths`` names or matches with a pattern are not filtered.
+            ``paths`` names or matches with a pattern are not filtered. An empty list is no filter.
         add: the section to add SERVERNAME to if a file has none. Missing files are created.
         with_diff: False leaves the diff of the plan empty, which saves time and memory.
         allow_group_change: change files owned by this user even if their group cannot be kept.
