@@ -15,6 +15,7 @@ from palclient import (
     TriadUnavailable,
     Waiting,
 )
+from palclient.client.connection import fingerprints
 from palclient.client.sources.selector import LicenseSourceSelector
 from palclient.config import ServerOverride
 from palclient.core.flow import FlowStep
@@ -104,10 +105,8 @@ def test_server_override_lasts_until_settings_are_saved_or_changed(
     new_server.is_down = True
     if settings_change == "saved":
         # Saving any INI file from this process cancels the override.
-        monkeypatch.setattr(
-            "palclient.client.connection.fingerprints.saved_files",
-            ["a file that was deleted again"],
-        )
+        saved_files = [*fingerprints.saved_files, "a file that was deleted again"]
+        monkeypatch.setattr(fingerprints, "saved_files", saved_files)
     elif settings_change == "changed and back":
         # So does an edit of the INI file, even if it is later reverted.
         scenario.admin.write_ini()
