@@ -5,7 +5,8 @@ import trustme
 
 from palclient import ServerNameError, checkout, find_servername
 from palclient.dialog.controller.dialog_controller import ButtonAction, PageKind
-from tests.support.fixtures.dialogs import wait_for_lease, wait_for_page
+from palclient.issuing import Feature
+from tests.support.fixtures.dialogs import start_signed_server, wait_for_lease, wait_for_page
 from tests.support.fixtures.user_settings import write_ini_file
 
 pytestmark = [pytest.mark.real, pytest.mark.usefixtures("settings_environ")]
@@ -42,6 +43,24 @@ def test_empty_application_servername_does_not_hide_site_server(open_dialog, ser
         tmp_path / "site", f"[License]\nSERVERNAME={server.start().servername}\n".encode()
     )
     with wait_for_lease(open_dialog()):
+        assert server.pool()["in_use"] == 1
+
+
+@pytest.mark.parametrize("value", ["", "1@a;2@b;3@c"], ids=["empty", "mistyped"])
+def test_refresh_raises_and_keeps_seat_if_servername_becomes_unusable(
+    server, installed_ini, local_license, value
+):
+    """No other file names a server, and the trial must not replace the seat."""
+    start_signed_server(server, local_license, Feature("F", seats=1))
+    local_license.write_trial("F", shipped=True)
+    installed_ini.write_text(f"[License]\nSERVERNAME={server.servername}\n")
+
+    with checkout("F", **local_license.arguments) as lease:
+        installed_ini.write_text(f"[License]\nSERVERNAME={value}\n")
+        with pytest.raises(ServerNameError):
+            lease.refresh()
+        assert lease.valid is True
+        assert lease.is_local is False
         assert server.pool()["in_use"] == 1
 
 
