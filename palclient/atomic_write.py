@@ -66,7 +66,7 @@ def replace_file(
         options: Which metadata to preserve.
         scratch: The name of the temporary file. A leftover file with that name is overwritten.
         before_swap: Called before each attempt. If it raises, the file is left unchanged.
-        swap: Called as ``swap(scratch, target)`` instead of the system call, for testing.
+        swap: Called as ``swap(scratch, target)`` instead of the default system call.
         wait: Sleeps for the given number of seconds.
 
     Returns:

@@ -467,11 +467,11 @@ def test_borrow_returns_seat_if_saving_grant_fails(state_dir: Path) -> None:
 def limit_file_size(max_bytes: int, error_number: int = errno.ENOSPC) -> Iterator[None]:
     """Make writes of borrowed seat files larger than ``max_bytes`` fail with ``error_number``."""
 
-    def with_limit(write: Callable[[str, bytes], object]) -> Callable[[str, bytes], None]:
-        def limited_write(path: str, content: bytes) -> None:
+    def with_limit(write: Callable[..., object]) -> Callable[..., None]:
+        def limited_write(path: str, content: bytes, **options: object) -> None:
             if len(content) > max_bytes:
                 raise OSError(error_number, os.strerror(error_number), path)
-            write(path, content)
+            write(path, content, **options)
 
         return limited_write
 
@@ -488,6 +488,34 @@ def borrowed_seat_file(triad: FakeTriad) -> Iterator[Path]:
     with Client(triad.servername) as online_client:
         yield Path(online_client.borrow("X", for_s=DAY_S).path)
         online_client.return_borrowed("X")
+
+
+def test_offline_checkout_never_moves_seat_file_away(borrowed_seat_file: Path) -> None:
+    """On Windows, ``swap_file`` takes two renames, and a kill between them would lose the seat."""
+    inode = borrowed_seat_file.stat().st_ino
+    with (
+        patch.object(atomic_write, "swap_file", wraps=atomic_write.swap_file) as swap_file,
+        Client(UNREACHABLE_SERVER) as client,
+        client.checkout("X", timeout=0),
+    ):
+        assert borrowed_seat_file.stat().st_ino != inode
+    swap_file.assert_not_called()
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("borrowed_seat_file")
+def test_borrowed_seat_is_usable_while_reader_keeps_file_open() -> None:
+    """Windows then denies a rename over the file, but still allows ``swap_file``."""
+    access_denied = PermissionError(errno.EACCES, "Access is denied")
+    access_denied.winerror = 5
+    rename = os.replace
+    with (
+        patch.object(atomic_write, "_swap", rename),
+        patch.object(os, "replace", side_effect=access_denied),
+        Client(UNREACHABLE_SERVER) as client,
+        client.checkout("X") as lease,
+    ):
+        assert lease.is_borrowed
 
 
 @pytest.mark.usefixtures("borrowed_seat_file")

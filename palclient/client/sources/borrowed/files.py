@@ -33,7 +33,7 @@ from palclient.core.seat_files import (
 )
 from palclient.directories import find_borrowed_directory
 from palclient.errors import ConfigError, explain
-from palclient.file_in_use import open_with_retries
+from palclient.file_in_use import is_locked, open_with_retries
 from palclient.licenses.machine import read_uuid_ids
 from palclient.platforms.files import make_private_directory, try_lock, wait_for_shared_lock
 from palclient.platforms.machine import read_machine_id, read_user_id
@@ -97,8 +97,8 @@ class _FileLock:
             file = open(self.path, "a+b", buffering=0)  # noqa: SIM115 - stays open while locked
         except OSError:
             return True  # The directory is not writable, so proceed without a lock.
-        is_locked = wait_for_shared_lock(file, SHARED_LOCK_TIMEOUT_S) if shared else try_lock(file)
-        if is_locked is False:  # None means that the file system does not support locks.
+        has_lock = wait_for_shared_lock(file, SHARED_LOCK_TIMEOUT_S) if shared else try_lock(file)
+        if has_lock is False:  # None means that the file system does not support locks.
             file.close()
             return False
         self.file = file
@@ -234,7 +234,7 @@ class BorrowedSeatStore:
             return True
         if lock is self._write_lock:
             self.remove()
-        # On Windows, a file briefly disappears while a writer replaces it, so check again under the
+        # On Windows, a file may disappear while a writer replaces it, so check again under the
         # write lock. Taking that lock reloads the file, and cleans up if it is still missing.
         elif self.lock_for_write():
             if self.content is FILE_MISSING:
@@ -289,7 +289,7 @@ def _write_file(path: Path, content: bytes) -> None:
     """Create or atomically replace a file in a private directory. Raises ConfigError."""
     try:
         make_private_directory(path.parent)
-        write = replace_file if path.exists() else create_file
+        write = _replace_in_one_step if path.exists() else create_file
         write(str(path), content)
     except OSError as error:
         raise ConfigError(
@@ -298,6 +298,17 @@ def _write_file(path: Path, content: bytes) -> None:
             advice="Borrowing requires a writable directory with free space.",
             reason="loan-not-saved",
         ) from error
+
+
+def _replace_in_one_step(path: str, content: bytes) -> None:
+    """Replace a file with one rename. A kill between Windows's usual two would lose the seat."""
+    try:
+        replace_file(path, content, swap=os.replace)
+    except PermissionError as error:
+        if not is_locked(error):
+            raise
+        # Only the two renames work while a reader, such as a backup tool, keeps the file open.
+        replace_file(path, content)
 
 
 def create_seat_store(content: BorrowedSeatRecord, metadata: BorrowMetadata) -> BorrowedSeatStore:
