@@ -324,7 +324,8 @@ def _check_origin(headers: Message, *, is_page: bool) -> None:
 
 def _read_json_body(request: BaseHTTPRequestHandler) -> dict[str, Any]:
     """Parse a size-limited request body as a JSON object. An empty body is treated as ``{}``."""
-    length = request.headers.get("Content-Length", "0")
+    # Only the first digits are compared with the limit, so they must be significant.
+    length = request.headers.get("Content-Length", "0").lstrip("0") or "0"
     if (
         not length.isascii()
         or not length.isdecimal()

@@ -211,10 +211,12 @@ class TableLogFile:
         # Windows cannot rename an open file.
         self._compacted_file.close()
         self._file.close()
-        self._compacted_file = None
-        self._records_to_copy = ()
-        self._compacted_path.replace(self._path)
-        self._file = open(self._path, "ab", buffering=0)  # noqa: SIM115 - open until ``close``
+        try:
+            self._compacted_path.replace(self._path)
+        finally:
+            # If the rename fails, the node continues with the old log.
+            self._file = open(self._path, "ab", buffering=0)  # noqa: SIM115 - open until ``close``
+            self.abort_compaction()
         if self._fsync or self._has_borrowed_seats:
             fsync_directory(self._path.parent)
 
@@ -224,7 +226,8 @@ class TableLogFile:
             self._compacted_file.close()
             self._compacted_file = None
             self._records_to_copy = ()
-            self._compacted_path.unlink(missing_ok=True)
+            with suppress(OSError):  # The next compaction overwrites a copy that is locked now.
+                self._compacted_path.unlink()
 
 
 # --- entries --------------------------------------------------------------------------------------

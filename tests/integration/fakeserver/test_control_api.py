@@ -188,3 +188,12 @@ def test_control_port_opens_without_reverse_dns_lookup(triad, monkeypatch):
     monkeypatch.setattr(socket, "getfqdn", lambda *_: pytest.fail("getfqdn was called"))
     with Control(triad) as control:
         assert call_api(control, "GET", "/faults")[0] == 200
+
+
+@pytest.mark.parametrize("zeros", [20, 5000])
+@pytest.mark.parametrize("size, status", [(2, 200), (70_000, 413)])
+def test_leading_zeros_in_content_length_are_ignored(
+    control: Control, zeros: int, size: int, status: int
+) -> None:
+    headers = {"Content-Length": "0" * zeros + str(size)}
+    assert call_api(control, "POST", "/heal", b"{}".ljust(size), **headers)[0] == status

@@ -181,3 +181,15 @@ def test_dashboard_reconnects_after_control_port_outage(browser: Any, triad: Fak
     with Control(triad, port=port):
         wait_for_status(page, "The primary is master")
         page.close()
+
+
+def test_showing_tab_after_error_response_opens_one_event_stream(page: Any) -> None:
+    show_tab = "document.dispatchEvent(new Event('visibilitychange'))"
+    page.clock.install()
+    page.route("**/control/events", lambda route: route.fulfill(status=503), times=1)
+    page.evaluate(show_tab)
+    wait_for_status(page, "No connection to the triad.")
+    page.evaluate(f"{show_tab}; window.shownSource = source")
+    page.clock.run_for(5000)
+    wait_for_status(page, "The primary is master")
+    assert page.evaluate("source === shownSource")

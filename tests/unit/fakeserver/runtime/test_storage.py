@@ -7,6 +7,7 @@ import sys
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 from zlib import crc32
 
 import pytest
@@ -235,6 +236,22 @@ def test_compaction_shrinks_log_and_keeps_concurrent_append(
     assert load_state(state_dir) == replace(
         SAVED_STATE, records=(appended_seat, FREE_SEAT), lineage=UP_TO_OP_3
     )
+
+
+def test_log_stays_writable_after_compaction_fails_to_rename(state_dir: Path) -> None:
+    with closing(make_storage(state_dir)) as storage:
+        storage.load()
+        storage.open_log()
+        prepare_compaction(storage)
+        with (
+            patch.object(Path, "replace", side_effect=PermissionError),
+            pytest.raises(PermissionError),
+        ):
+            storage.table.finish_compaction()
+        assert not (state_dir / "table.log.new").exists()
+        storage.append(AppendPiece(records=(), since=INITIAL_VERSION))
+        storage.append(AdoptPieces(lineage=()))
+    assert load_state(state_dir) == DiskImage(ballot=BALLOT)
 
 
 def test_finishing_incomplete_compaction_leaves_log_unchanged(state_dir: Path) -> None:
