@@ -15,7 +15,7 @@ from palserver import clock
 from palserver.cli import reread, run
 from palserver.model.alerts import Alert
 from palserver.state_dir.admin_channel import send_command
-from palserver.state_dir.directory import check_state_dir_writable, is_unused
+from palserver.state_dir.directory import check_free_space, check_state_dir_writable, is_unused
 
 if TYPE_CHECKING:
     from palserver.config.changes.comparison import ConfigSummary
@@ -132,9 +132,11 @@ def _check_locally(arguments: argparse.Namespace, state_dir: Path) -> dict[str, 
     except PalError:
         impact, startup_alerts = _assess_startup(files, settings)
         alerts += startup_alerts
-        # Skip the default directory: it depends on the user, so a service would use another.
+        # The default directory depends on the user, so a service may use another.
         if "state_dir" in run.read_explicit_settings(arguments):
             alerts += check_state_dir_writable(state_dir)
+        elif not is_unused(state_dir):
+            alerts += check_free_space(state_dir)
     else:
         if server_info["key"] and not files.key_path:
             # A running server keeps using the key file that it found at startup.

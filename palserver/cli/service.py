@@ -124,6 +124,8 @@ def _execute_for_systemd(arguments: argparse.Namespace) -> None:
         )
         return
     files = service_settings.validate_startup(old_settings, settings)
+    if not installed:
+        service_settings.warn_about_occupied_port(files)
     path = systemd.install(name, unit, lambda: _prepare_account(name, user, files, installed))
     print(f"Installed {path}.")
     print(f"Run `systemctl status {name}` to check that it is running.")

@@ -23,6 +23,7 @@ from palserver.config.settings import Settings, format_setting
 from palserver.install.program import InstalledService, find_etcd
 from palserver.install.systemd import SERVICE_PATH
 from palserver.model.addresses import DEFAULT_PORTS
+from palserver.model.alerts import Alert
 from palserver.state_dir.admin_channel import send_command
 
 
@@ -216,6 +217,23 @@ def validate_startup(old: Settings | None, new: Settings) -> LoadedConfigFiles:
         occupied_port = _query_service_port(old, default=port)
         machine.check_listen_after_restart(files.server, listen, occupied_port or 0)
     return files
+
+
+def warn_about_occupied_port(files: LoadedConfigFiles) -> None:
+    """Warn if another process has the port of a service that is installed for the first time.
+
+    This is not an error: that process may be the license server that the service is to replace.
+    """
+    alerts: list[Alert] = []
+    listen = fill_derived_settings(files.settings, files).listen
+    try:
+        with reword_errors(files.settings):
+            for listener in machine.open_listeners(files.server, listen, alerts):
+                listener.close()
+    except ConfigError as error:
+        warn(f"The service cannot start yet. {error.message} {error.advice}")
+    for alert in alerts:
+        warn(alert.text)
 
 
 def _query_service_port(service: Settings | None, default: int | None) -> int | None:

@@ -127,6 +127,8 @@ def _install(name: str, arguments: argparse.Namespace, default_dir: Path) -> Non
     if old_user and old_user.lower() != user.lower():
         service_settings.warn(f"The service will run as {user}, not as {old_user}.")
     files = service_settings.validate_startup(old_settings, settings)
+    if not installed:
+        service_settings.warn_about_occupied_port(files)
     with _wrap_os_errors(f"install the service {name}"):
         create_state_dir(state_dir)
         old_command = services.read_command(name)

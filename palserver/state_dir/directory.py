@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import errno
 import os
+import shutil
 import sys
 import uuid
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from palclient.directories import find_state_directory
@@ -24,6 +26,8 @@ SERVICE_STATE_DIR = (
 """The state directory of a service that runs under a dedicated account."""
 
 _STATE_DIR_ADVICE = "Set --state-dir to a directory that is on a local disk and owned by this user."
+_DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
+_MIN_FREE_BYTES = 256 * 1024  # Roughly what a server writes when it opens its databases.
 
 
 def default_state_dir() -> Path:
@@ -59,6 +63,8 @@ def is_unused(state_dir: Path) -> bool:
 
 def check_state_dir_writable(state_dir: Path) -> list[Alert]:
     """Warn if this account could not start a server in ``state_dir``. Leaves no files behind."""
+    if alerts := check_free_space(state_dir):
+        return alerts
     try:
         _test_write_access(state_dir)
     except OSError as error:
@@ -71,8 +77,39 @@ def check_state_dir_writable(state_dir: Path) -> list[Alert]:
     return []
 
 
-def _test_write_access(state_dir: Path) -> None:
-    """Raise OSError unless ``state_dir``, or else its nearest existing ancestor, is writable."""
+def check_free_space(state_dir: Path) -> list[Alert]:
+    """Warn if the disk of ``state_dir`` is full, or this account has used up its quota."""
+    try:
+        _test_free_space(_find_nearest_existing(state_dir))
+    except OSError as error:
+        if error.errno in _DISK_FULL_ERRNOS:
+            text = (
+                f"The server could not store seats because the disk of the state directory"
+                f" {state_dir} is full: {explain(error)}. Free some space before you start it."
+            )
+            return [Alert(kind="files", text=text)]
+    return []
+
+
+def _test_free_space(directory: Path) -> None:
+    """Raise OSError unless data can be written to ``directory``."""
+    # A write alone would succeed for root, which may use blocks that the server's account cannot.
+    usage = shutil.disk_usage(directory)
+    if usage.total and usage.free < _MIN_FREE_BYTES:  # Some file systems report no sizes.
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+    status = directory.stat()
+    path = directory / f".palserver-{uuid.uuid4().hex}"
+    try:
+        path.write_bytes(os.urandom(_MIN_FREE_BYTES))
+    finally:
+        with suppress(OSError):
+            path.unlink()
+            # `last_used_state_dir` relies on the modification time.
+            os.utime(directory, ns=(status.st_atime_ns, status.st_mtime_ns))
+
+
+def _find_nearest_existing(state_dir: Path) -> Path:
+    """Return ``state_dir``, or else its nearest existing ancestor. Raises OSError."""
     for path in (state_dir, *state_dir.parents):
         try:
             path.lstat()
@@ -81,6 +118,12 @@ def _test_write_access(state_dir: Path) -> None:
                 raise
         else:
             break
+    return path
+
+
+def _test_write_access(state_dir: Path) -> None:
+    """Raise OSError unless ``state_dir``, or else its nearest existing ancestor, is writable."""
+    path = _find_nearest_existing(state_dir)
     if path == state_dir and not is_unused(state_dir):
         # Open an existing file, to preserve the directory mtime that `last_used_state_dir` uses.
         (state_dir / "lock").open("ab").close()

@@ -1,6 +1,7 @@
 """``palserver service``: installing a systemd unit and its account. systemctl is stubbed."""
 
 import os
+import re
 import subprocess
 from pathlib import Path
 
@@ -126,3 +127,15 @@ def test_service_accepts_domain_account_and_rejects_invalid_user_name(run_comman
         "\nUser=svc@corp.example\n" in run_command("service", "--user", "svc@corp.example").output
     )
     assert "letters, digits or" in run_command("service", "--user", "a b%n").output
+
+
+@needs_posix("units of systemd")
+def test_only_first_install_warns_of_occupied_port(server, unit_dir, capsys):
+    """Afterwards, the port may be occupied by the service itself."""
+    server.start()
+    install_command = ["service", "--install", "--license", str(server.license_file)]
+    assert main(install_command) == 0
+    assert re.search(f"Warning: .*port {server.port} .*already in use", capsys.readouterr().err)
+    assert (unit_dir / "palserver.service").exists()
+    assert main(install_command) == 0
+    assert "already in use" not in capsys.readouterr().err

@@ -1,7 +1,9 @@
 """Startup, ``check`` and ``reread`` explain mistakes in palserver.ini and the files it names."""
 
 import json
+import os
 import socket
+from types import SimpleNamespace
 
 import pytest
 import trustme
@@ -12,7 +14,7 @@ from palserver import cli
 from palserver.cli import service_settings
 from palserver.config.host import machine
 from palserver.process import LicenseServer, load_server_files
-from tests.support.privileges import as_nobody, unprivileged_directory
+from tests.support.privileges import as_nobody, file_size_limit, unprivileged_directory
 from tests.support.processes.console import ConsoleClient
 from tests.support.processes.servers import HOST, ServerProcess
 from tests.support.simulated.configured_server import (
@@ -161,6 +163,27 @@ def test_check_and_reread_warn_if_state_dir_cannot_be_created(
         assert f"{get_current_account()} cannot create or write" in command_warnings(
             server, command
         )
+
+
+@needs_linux("a file size limit")
+@pytest.mark.parametrize("setting", ["state-dir = state", "state-dir = new/seats", ""])
+def test_check_warns_of_full_disk(ini_path, run_check, monkeypatch, setting):
+    state_dir = ini_path.parent / "state"
+    monkeypatch.setattr("palserver.state_dir.directory.find_state_directory", lambda _: state_dir)
+    (state_dir / "lock").touch()
+    os.utime(state_dir, (1000, 1000))
+    with file_size_limit(100_000):
+        exit_code, [warning] = run_check(setting)
+    assert exit_code == 0
+    assert "is full" in warning
+    assert not list(ini_path.parent.rglob(".palserver-*"))
+    assert state_dir.stat().st_mtime == 1000
+
+
+def test_check_warns_if_only_reserved_blocks_are_free(run_check, monkeypatch):
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(total=10**9, free=0))
+    _, [warning] = run_check("state-dir = state")
+    assert "is full" in warning
 
 
 def test_check_does_not_create_state_dir_or_leave_files(ini_path, run_check):
