@@ -64,7 +64,10 @@ def require_triad(
         message = f"{servername}: these are not the three servers of a triad, in order.{details}"
         advice = _build_advice(servername, nodes)
         if findings[0].mismatch is MismatchKind.ONE_ADDRESS:
-            advice += " For a load balancer, use --verify=master."
+            advice += (
+                " --verify cannot check the servers behind a load balancer or a shared DNS name."
+                " Use --verify=master, or list the three servers."
+            )
         raise ConfigError(message, advice=advice)
     if not has_master:
         message = f"{servername}: none of these servers is the master.{states}"

@@ -50,6 +50,7 @@ def status_flow(
 
     status = None
     context = current_route.new_context(is_isolated=True)
+    context = replace(context, has_valid_lease=session.context.has_valid_lease)
     with suppress(TriadUnavailable):  # Raised if ``should_abort`` returns True.
         context = replace(context, on_no_response=None if loader.is_fixed else should_abort)
         status = yield from _fetch_status(current_route, context, timeout_s)

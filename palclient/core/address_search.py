@@ -13,7 +13,13 @@ from __future__ import annotations
 from math import inf
 
 from palclient.core.attempt_log import RequestAttempt
-from palclient.core.flow import FOREIGN_RESPONSE_KINDS, HttpResponse, PendingRequest, RequestFailure
+from palclient.core.flow import (
+    FOREIGN_RESPONSE_KINDS,
+    FailureKind,
+    HttpResponse,
+    PendingRequest,
+    RequestFailure,
+)
 from palclient.core.protocol import ErrorReply, LongPoll, Reply, Request
 from palclient.core.routing import MasterResponse, MasterUnavailableResult, RequestRoutingContext
 from palclient.core.server_selection import MasterSearch, NodeSearchState
@@ -60,6 +66,7 @@ class AddressSearch(MasterSearch):
         self._roles: dict[int, Role | None] = {}  # Of the nodes that have responded.
         # The nodes that belong to another cluster, or are the IPv6 address of another node.
         self._ignored_nodes: set[int] = set()
+        self._stalled_nodes: set[int] = set()  # Those whose last request timed out.
         self._add_nodes(other_addresses)
 
     @property
@@ -121,6 +128,10 @@ class AddressSearch(MasterSearch):
         node = attempt.pending.node
         if event.ip_addresses:
             self._addresses[node] = event.ip_addresses[0]
+        if isinstance(event, RequestFailure) and event.kind is FailureKind.TIMED_OUT:
+            self._stalled_nodes.add(node)
+        else:
+            self._stalled_nodes.discard(node)
         response = super()._handle_attempt_result(attempt, event)
         if isinstance(event, RequestFailure) and event.kind not in FOREIGN_RESPONSE_KINDS:
             self._add_nodes(_select_first_family(event.ip_addresses))
@@ -146,7 +157,7 @@ class AddressSearch(MasterSearch):
     ) -> MasterResponse | None:
         """Also add the other addresses if the reply is not from the current master."""
         node = attempt.pending.node
-        if self._is_stray_server(node, reply):
+        if self._is_stray_server(node, response, reply):
             self.nodes[node].has_responded = True
             self._discard_foreign_reply(attempt, response, reply)
             return None
@@ -173,13 +184,20 @@ class AddressSearch(MasterSearch):
             self.schedule.retry_at(node, response.now + added_count * self._slow_threshold_s)
         return None
 
-    def _is_stray_server(self, node: int, reply: Reply) -> bool:
+    def _is_stray_server(self, node: int, response: HttpResponse, reply: Reply) -> bool:
         """Return whether a reply is from another cluster, which has not replaced the known one.
 
-        The topology would switch clusters on any such reply, and all leases would be lost.
+        The topology would switch clusters on any such reply, and all leases would be lost. While a
+        lease is valid, an address that times out may still be its server, and is waited for.
         """
         topology = self.context.tracker.topology
-        if not self._has_several_nodes or topology.cluster in (None, reply.sender.cluster):
+        if topology.cluster in (None, reply.sender.cluster):
+            return False
+        has_valid_lease = self.context.has_valid_lease(response.now)
+        if has_valid_lease:
+            # The transport may have skipped the lease's server because it was slow to connect.
+            self._add_nodes(_select_first_family(response.ip_addresses))
+        if not self._has_several_nodes:
             return False
         self._ignored_nodes.add(node)
         # A cluster ID is provisional until the first election.
@@ -188,6 +206,8 @@ class AddressSearch(MasterSearch):
         if not topology.term:
             return False
         failed_nodes = {other for other, state in enumerate(self.nodes) if state.failures}
+        if has_valid_lease:
+            failed_nodes -= self._stalled_nodes
         return len(self._ignored_nodes | failed_nodes) < len(self.nodes)
 
     def _build_failure_result(self, now: float) -> MasterUnavailableResult:

@@ -156,7 +156,8 @@ def _accept_master_response(
         reply = decode(attempt.request, event)
     except InvalidReplyError:
         return None
-    if not reply.is_master:
+    # Only the search may switch to another cluster.
+    if not reply.is_master or reply.sender.cluster != context.tracker.topology.cluster:
         return None
     ids = attempt.request.ids
     took_s = event.now - event.sent_at

@@ -159,6 +159,11 @@ class LeaseTable:
         """Return whether this ID belongs to one of the table's server leases, valid or lost."""
         return lease_id in self._records
 
+    def has_valid_server_lease(self, now: float) -> bool:
+        """Return whether any lease still holds seats on the servers."""
+        with self.lock:
+            return any(record.is_valid(now) for record in self._records.values())
+
     def has(self, lease_id: str) -> bool:
         """Return whether a lease is in this table, regardless of its source."""
         return lease_id in self._records or lease_id in self._offline_leases

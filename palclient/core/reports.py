@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from contextlib import nullcontext, suppress
+from itertools import count
 from math import inf
 from typing import Any, ClassVar
 
@@ -62,6 +63,9 @@ from palclient.models import (
 )
 from palclient.values import Value, replace
 
+# How long a name's first address may delay a status query before the others are also queried.
+MAX_FIRST_ADDRESS_WAIT_S = 1.5
+
 
 def fetch_status(
     context: RequestRoutingContext, *, now: float, timeout_s: float
@@ -71,95 +75,141 @@ def fetch_status(
     If no master has responded after a quarter of ``timeout_s``, the flow starts calling
     ``context.on_no_response``, and raises TriadUnavailable if other servers are now configured.
     """
-    topology = context.tracker.topology
-    in_flight = _build_status_requests(topology, now=now, timeout_s=timeout_s)
-    statuses: dict[int, NodeStatus] = {}
-    results: dict[int, tuple[PendingRequest, HttpResponse | RequestFailure]] = {}
-    to_start = tuple(in_flight.values())
-    to_cancel: tuple[int, ...] = ()
-    retry_at = now + timeout_s / 2
+    query = StatusQuery(context, now=now, timeout_s=timeout_s)
     config_check_at = inf if context.on_no_response is None else now + timeout_s / 4
-    while in_flight:
-        wake_at = min(retry_at, config_check_at)
-        event = yield FlowStep(
-            start=to_start,
-            cancel=to_cancel,
-            wake_at=None if wake_at == inf else wake_at,
-            route=context.route,
-        )
-        to_start = ()
-        to_cancel = ()
-        if isinstance(event, TimerFired):
-            if event.now >= config_check_at:
-                config_check_at = yield from _abort_if_servers_changed(
-                    context, statuses.values(), in_flight, event.now
-                )
-            if event.now >= retry_at:
-                # Retry once on new connections, in case the pooled ones are stale.
-                retry_at = inf
-                to_start = _copy_for_new_connections(in_flight)
-                in_flight.update((pending.id, pending) for pending in to_start)
+    while query.in_flight:
+        event = yield query.next_step(config_check_at)
+        if not isinstance(event, TimerFired):
+            query.handle_result(event)
             continue
-        completed = in_flight.pop(event.request_id)
-        status = _read_node_status(context, completed, event)
-        if status.reachable or completed.node not in statuses:
-            statuses[completed.node] = status
-            results[completed.node] = (completed, event)
-        if status.reachable:
-            to_cancel = _pop_requests_to(completed.endpoint, in_flight)
-    if len(topology.nodes) == 1 and not statuses[0].is_serving:
-        statuses[0] = yield from _query_other_addresses(
-            context, statuses[0], *results[0], to_cancel
-        )
-    nodes = tuple(statuses[index] for index in range(len(topology.nodes)))
+        if event.now >= config_check_at:
+            config_check_at = yield from _abort_if_servers_changed(
+                context, query.statuses.values(), query.in_flight, event.now
+            )
+        query.repeat_slow_requests(event.now)
+    nodes = tuple(query.statuses[index] for index in sorted(query.statuses))
     for index, status in enumerate(nodes):
         if not status.reachable:
             context.tracker.update(NodeFailed(node=index, term=None))
     return TriadStatus(nodes=nodes, master=_find_master(nodes))
 
 
-def _pop_requests_to(endpoint: Endpoint, in_flight: dict[int, PendingRequest]) -> tuple[int, ...]:
-    """Remove the requests to ``endpoint`` from ``in_flight``, and return their IDs."""
-    ids = tuple(pending.id for pending in in_flight.values() if pending.endpoint == endpoint)
-    for request_id in ids:
-        del in_flight[request_id]
-    return ids
+class StatusQuery:
+    """Collects one status for each entry in SERVERNAME.
 
+    A single entry may be a DNS name for a whole triad. Unless its first address promptly responds
+    as master, the others are queried too, and the master's status stands for the name.
+    """
 
-def _query_other_addresses(
-    context: RequestRoutingContext,
-    status: NodeStatus,
-    pending: PendingRequest,
-    result: HttpResponse | RequestFailure,
-    to_cancel: tuple[int, ...],
-) -> Flow[NodeStatus]:
-    """Return the master's status if it has another address of the same host, else ``status``."""
-    if result.now >= pending.response_deadline:
-        return status
-    deadline = min(pending.response_deadline, result.now + CONNECT_TIMEOUT_S)
-    other_addresses = select_triad_addresses(result.ip_addresses)[1:]
-    in_flight = {
-        request_id: replace(pending, id=request_id, ip_address=address, connect_deadline=deadline)
-        for request_id, address in enumerate(other_addresses)
-    }
-    # A stray address must not make the client switch to another cluster.
-    context = replace(context, tracker=TopologyTracker(context.tracker.topology, nullcontext()))
-    step = FlowStep(start=tuple(in_flight.values()), cancel=to_cancel, route=context.route)
-    while in_flight:
-        event = yield step
-        step = FlowStep()
-        if isinstance(event, TimerFired):
-            continue
-        completed = in_flight.pop(event.request_id)
-        other = _read_node_status(context, completed, event)
-        is_same_cluster = not status.term or other.cluster == status.cluster
-        if other.is_serving and is_same_cluster:
-            yield FlowStep(cancel=tuple(in_flight), wake_at=event.now)
-            return other
-        may_reuse = is_same_cluster and not is_ipv6(completed.ip_address)
-        if isinstance(event, HttpResponse) and not may_reuse:
-            event.discard_connection()
-    return status
+    def __init__(self, context: RequestRoutingContext, *, now: float, timeout_s: float) -> None:
+        topology = context.tracker.topology
+        self.statuses: dict[int, NodeStatus] = {}
+        self.in_flight = _build_status_requests(topology, now=now, timeout_s=timeout_s)
+        self._context = context
+        self._has_one_entry = len(topology.nodes) == 1
+        self._first_requests = tuple(self.in_flight.values())
+        self._request_ids = count(len(self.in_flight))
+        self._to_start = self._first_requests
+        self._to_cancel: tuple[int, ...] = ()
+        self._deadline = now + timeout_s
+        self._retry_at = now + timeout_s / 2
+        self._probe_deadline = min(self._retry_at, now + MAX_FIRST_ADDRESS_WAIT_S)
+        self._probe_at = (now + self._probe_deadline) / 2 if self._has_one_entry else inf
+
+    def next_step(self, wake_at: float) -> FlowStep:
+        """Return the requests to start and cancel, and wake up no later than ``wake_at``."""
+        wake_at = min(wake_at, self._retry_at, self._probe_at)
+        step = FlowStep(
+            start=self._to_start,
+            cancel=self._to_cancel,
+            wake_at=None if wake_at == inf else wake_at,
+            route=self._context.route,
+        )
+        self._to_start = ()
+        self._to_cancel = ()
+        return step
+
+    def repeat_slow_requests(self, now: float) -> None:
+        """Send the copies of pending requests that are due, without canceling the originals."""
+        if now >= self._probe_at:
+            # Only a finished request reveals the name's addresses, so let a copy time out early.
+            self._probe_at = inf
+            self._repeat_requests(self._probe_deadline)
+        if now >= self._retry_at:
+            # The pooled connections may be stale.
+            self._retry_at = inf
+            self._repeat_requests(self._deadline)
+
+    def _repeat_requests(self, deadline: float) -> None:
+        for pending in self._first_requests:
+            if pending.id in self.in_flight:
+                # A long poll gets a new connection.
+                self._start_copy(
+                    pending,
+                    is_long_poll=True,
+                    connect_deadline=deadline,
+                    response_deadline=deadline,
+                )
+
+    def _start_copy(self, pending: PendingRequest, **changes: object) -> None:
+        copy = replace(pending, id=next(self._request_ids), **changes)
+        self.in_flight[copy.id] = copy
+        self._to_start += (copy,)
+
+    def _cancel_requests_to(self, endpoint: Endpoint) -> None:
+        for pending in list(self.in_flight.values()):
+            if pending.endpoint == endpoint:
+                del self.in_flight[pending.id]
+                self._to_cancel += (pending.id,)
+
+    def handle_result(self, event: HttpResponse | RequestFailure) -> None:
+        """Record the result of a request."""
+        pending = self.in_flight.pop(event.request_id)
+        context = self._context
+        is_shared_name = self._has_one_entry and len(event.ip_addresses) > 1
+        if pending.ip_address or (is_shared_name and context.has_valid_lease(event.now)):
+            # A stray address must not make the client switch to another cluster.
+            tracker = TopologyTracker(context.tracker.topology, nullcontext())
+            context = replace(context, tracker=tracker)
+        status = _read_node_status(context, pending, event)
+        if pending.ip_address:
+            if isinstance(event, HttpResponse):
+                self._handle_other_address(pending, event, status)
+            return
+        is_probe = pending.response_deadline < self._deadline
+        if status.reachable:
+            self.statuses[pending.node] = status
+            self._cancel_requests_to(pending.endpoint)
+        elif not is_probe:
+            self.statuses.setdefault(pending.node, status)
+        if is_shared_name and not status.is_serving and event.now < self._deadline:
+            for address in select_triad_addresses(event.ip_addresses)[1:]:
+                self._start_copy(
+                    pending,
+                    ip_address=address,
+                    connect_deadline=min(self._deadline, event.now + CONNECT_TIMEOUT_S),
+                    response_deadline=self._deadline,
+                )
+
+    def _handle_other_address(
+        self, pending: PendingRequest, response: HttpResponse, status: NodeStatus
+    ) -> None:
+        """Let another address stand for the name if it is the master, or the first to respond."""
+        previous = self.statuses.get(0)
+        if self._context.has_valid_lease(response.now):
+            is_same_cluster = status.cluster == self._context.tracker.topology.cluster
+        else:
+            is_same_cluster = (
+                not previous or not previous.term or status.cluster == previous.cluster
+            )
+        if is_same_cluster and status.is_serving:
+            self.statuses[0] = status
+            self._cancel_requests_to(pending.endpoint)
+            return
+        if is_same_cluster and status.reachable and not (previous and previous.reachable):
+            self.statuses[0] = status
+        if not is_same_cluster or is_ipv6(pending.ip_address):
+            response.discard_connection()
 
 
 def _build_status_requests(
@@ -197,15 +247,6 @@ def _abort_if_servers_changed(
         yield FlowStep(cancel=tuple(request_ids), wake_at=now)
         raise TriadUnavailable("No master responded to the status request.")
     return now + NO_RESPONSE_POLL_INTERVAL_S
-
-
-def _copy_for_new_connections(requests: Mapping[int, PendingRequest]) -> tuple[PendingRequest, ...]:
-    """Copy requests with new IDs, flagged as long polls so that each gets a new connection."""
-    first_id = max(requests) + 1
-    return tuple(
-        replace(pending, id=request_id, is_long_poll=True)
-        for request_id, pending in enumerate(requests.values(), first_id)
-    )
 
 
 def _read_node_status(

@@ -48,6 +48,7 @@ class RequestRoutingContext(Value):
             after a configuration change, such as enabling TLS.
         on_no_response: Called repeatedly while no master responds; must not block. It returns True
             if the configuration now lists other servers, which stops the search.
+        has_valid_lease: Returns whether a lease from these servers is valid at the given time.
     """
 
     tracker: TopologyTracker
@@ -57,6 +58,7 @@ class RequestRoutingContext(Value):
     route: Route | None = None
     get_route: Callable[[], Route] | None = None
     on_no_response: Callable[[], bool] | None = None
+    has_valid_lease: Callable[[float], bool] = lambda _now: False
 
     def with_current_route(self) -> RequestRoutingContext:
         """Return a context with the client's current route, or ``self`` if it is unchanged."""

@@ -194,8 +194,9 @@ ORDER = CheckDefinition(
             "List all three servers in SERVERNAME so that clients can fail over."
         ),
         MismatchKind.ONE_ADDRESS.value: _warning(
-            "If this is a load balancer, it should route all requests to the master. Otherwise,"
-            " list all three servers, or give the name all three addresses."
+            "doctor cannot check the servers behind a load balancer or a shared DNS name. To check"
+            " them, list all three servers. A load balancer should route all requests to the"
+            " master, and a DNS name needs all three addresses. With redirect, use --verify=master."
         ),
         MismatchKind.WRONG_PLACE.value: _warning(
             "List the servers in the same order as the SERVER lines in the license file."

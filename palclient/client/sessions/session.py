@@ -83,6 +83,7 @@ class ClusterSession:
             route=route,
             get_route=lambda: self.route,
             on_no_response=self.config_monitor.on_background_timeout,
+            has_valid_lease=self.leases.has_valid_server_lease,
         )
         self.checkins = CheckinQueue(
             self.leases,
@@ -208,6 +209,7 @@ class ClusterSession:
             route=route,
             get_route=self.context.get_route,
             on_no_response=on_no_response,
+            has_valid_lease=self.context.has_valid_lease,
         )
         return isolate_context(context) if is_isolated else context
 

@@ -141,6 +141,37 @@ def test_status_finds_master_at_last_address(round_robin_triad):
         assert client.status(timeout=TIMEOUT_S).master is not None
 
 
+def test_status_finds_master_when_first_address_is_frozen(start_servers):
+    servername, _ = start_servers(
+        {ADDRESS_1: never_responds, ADDRESS_2: standby("tertiary"), ADDRESS_3: MASTER}
+    )
+    with Client(servername) as client:
+        status = client.status(timeout=TIMEOUT_S)
+    assert status.nodes == (status.master,)
+
+
+@pytest.mark.long
+def test_lease_survives_requests_while_its_server_stalls(start_servers):
+    """The name's second address leads to the master of an unrelated cluster."""
+    is_running = threading.Event()
+    is_running.set()
+
+    def stalling_master(connection):
+        while (request := connection.read_request()) and is_running.wait(TIMEOUT_S):
+            connection.send(MASTER.respond(request))
+
+    unrelated = standby("primary", cluster="other", state="master")
+    servername, servers = start_servers({ADDRESS_1: stalling_master, ADDRESS_2: unrelated})
+    with Client(servername) as client, client.checkout("F", timeout=TIMEOUT_S) as lease:
+        is_running.clear()
+        assert client.status(timeout=2).master is None
+        with pytest.raises(TriadUnavailable):
+            client.usage(timeout=7)
+        assert servers[ADDRESS_2].requests
+        assert lease.valid
+        is_running.set()
+
+
 def test_status_reports_standby_when_other_address_is_down(start_servers):
     servername, _ = start_servers({ADDRESS_1: standby("tertiary"), ADDRESS_2: None})
     with Client(servername) as client:

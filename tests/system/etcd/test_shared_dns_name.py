@@ -42,6 +42,10 @@ def test_lease_survives_failovers_behind_one_name(triad, tmp_path, monkeypatch):
             assert lease.valid
 
     with Client(servername, tls=ca_file) as client:
+        triad.nodes[2].pause()
+        assert client.status(timeout=TRIAD_TIMEOUT_S).master is not None
+        triad.nodes[2].resume()
+
         lease = client.checkout("F", timeout=TRIAD_TIMEOUT_S)
         first_master.pause()
         wait_for_renewal(client)

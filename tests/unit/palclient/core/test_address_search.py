@@ -284,3 +284,28 @@ def test_slow_master_with_single_address_gets_no_duplicate_request():
     search.tracker.ip_addresses = ()
     search.run_to_deadline()
     assert requested_addresses(search) == (IPV4[0],)
+
+
+@pytest.mark.parametrize(
+    "kind, has_valid_lease, expected_cluster",
+    [
+        (FailureKind.TIMED_OUT, True, CLUSTER_ID),
+        (FailureKind.TIMED_OUT, False, "other"),
+        (FailureKind.RESET, True, "other"),
+    ],
+)
+def test_stalled_server_is_kept_while_lease_is_valid(kind, has_valid_lease, expected_cluster):
+    tracker = make_tracker("27000@lic", master=PRIMARY)
+    search = SteppedMasterSearch(tracker, has_valid_lease=lambda _: has_valid_lease)
+    search.fail(PRIMARY, kind, ip_addresses=IPV4[:2])
+    search.respond(SECONDARY, GRANT, cluster="other")
+    assert tracker.topology.cluster == expected_cluster
+
+
+def test_server_of_valid_lease_is_tried_after_transport_skips_it():
+    tracker = make_tracker("27000@lic", master=PRIMARY)
+    search = SteppedMasterSearch(tracker, has_valid_lease=lambda _: True)
+    search.respond(node=0, body=GRANT, cluster="other", ip_addresses=(IPV4[1], IPV4[0]))
+    search.respond(node=1, body=GRANT, ip_addresses=IPV4[:2])
+    assert search.result.reply.sender.cluster == CLUSTER_ID
+    assert tracker.topology.generation == 0
