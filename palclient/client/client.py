@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Self
 
 from palclient.client.arguments import check_listener, check_timeout
 from palclient.client.base import STATUS_TIMEOUT_S, BaseClient
+from palclient.client.connection.error_hints import add_access_key_hint
 from palclient.client.default_clients import get_default_client, list_default_sessions
 from palclient.client.lease import Lease
 from palclient.client.lease_base import BaseLease
@@ -18,6 +19,7 @@ from palclient.client.operations import status_flow
 from palclient.client.sessions.checkin import CHECKIN_TIMEOUT_S
 from palclient.client.sessions.provider import OpenedSession
 from palclient.core.reports import fetch_usage_page
+from palclient.errors import CheckoutDenied
 from palclient.events import Listener
 from palclient.models import BorrowedSeat, FeatureUsage, TriadStatus
 from palclient.platforms.clock import monotonic
@@ -225,7 +227,11 @@ def stream_usage(client: Client, *, timeout_s: float) -> Iterator[FeatureUsage]:
         flow = fetch_usage_page(
             context, after=cursor, now=now, deadline=now + timeout_s, once=timeout_s <= 0
         )
-        page = run(flow, session.transport, session.active_flows).reply
+        try:
+            page = run(flow, session.transport, session.active_flows).reply
+        except CheckoutDenied as error:
+            add_access_key_hint(error, client.config)
+            raise
         yield from page.features
         cursor = page.next_after
 

@@ -86,7 +86,8 @@ class Config(Value):
         key_warning: The message in ``ignored`` about an unusable access key, if any.
         hidden_paths: Possible site file locations, if the value comes from the user's file.
         skipped: The user's files that are damaged or inaccessible, as pairs of path and reason.
-        servername_warnings: The messages in ``ignored`` about SERVERNAME lines.
+        servername_warnings: The messages in ``ignored`` about SERVERNAME lines, and about the
+            bypassed settings of a file whose SERVERNAME is empty.
     """
 
     servername: ServerName

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from typing import cast
 
 from palclient.config.model import (
@@ -22,7 +23,7 @@ from palclient.config.settings_files import (
 )
 from palclient.config.skipped_files import explain_unusable, warn_about_skipped_file
 from palclient.config.tls import merge_tls_settings, prevent_tls_downgrade
-from palclient.connection_settings import ACCESS_KEY, INI_FILE, PROXY, SERVERS
+from palclient.connection_settings import ACCESS_KEY, CA_FILE, INI_FILE, PROXY, SERVERS, TLS
 from palclient.directories import SITE_DIRECTORY, USER_DIRECTORY
 from palclient.environment import Environment, get_environment
 from palclient.errors import ConfigError, IniError, ServerNameError
@@ -112,8 +113,7 @@ def find_servername(
         if override.tls and not tls.wanted:
             tls = replace(tls, wanted=True, source=config.source)
     if document is None and (servers is None or ini is not None):
-        bypassed = _list_bypassed_settings(config, ini, app, names, environment)
-        config = replace(config, ignored=bypassed)
+        config = _record_bypassed_settings(config, ini, app, names, environment)
 
     proxy_settings, proxy_warnings = read_proxy_settings(proxy, environ, files.choose(PROXY))
     key, key_warning = read_access_key(access_key, environ, files.choose(ACCESS_KEY))
@@ -300,22 +300,33 @@ def _list_effective_documents(
     return documents
 
 
-def _list_bypassed_settings(
+def _record_bypassed_settings(
     config: Config, ini: object, app: str, names: tuple[str, ...], environment: Environment
-) -> tuple[str, ...]:
-    """Return warnings for INI settings that are ignored because SERVERNAME is set elsewhere."""
-    # Repeat the search without the overrides, to find the file that would otherwise apply.
-    ini_only = {INI_FILE.variable: environment.environ.get(INI_FILE.variable, "")}
+) -> Config:
+    """Add warnings for INI settings that are ignored because SERVERNAME is set elsewhere."""
+    # Repeat the search without the overrides, to find the files that would otherwise apply.
+    environ = dict(environment.environ)
+    ini_only = replace(environment, environ={INI_FILE.variable: environ.get(INI_FILE.variable, "")})
+    reason = f"SERVERNAME comes from {config.source}"
+    documents: list[IniDocument] = []
+    ignored: tuple[str, ...] = ()
+    # Not an error: the override may be a workaround for a missing or broken file.
     try:
-        _, documents = _find_servername_source(
-            None, ini, app, names, replace(environment, environ=ini_only)
-        )
+        _, documents = _find_servername_source(None, ini, app, names, ini_only)
+        ignored = format_unused_file_warnings(documents[-1], reason, environ)
+    except ServerNameError:
+        with suppress(ConfigError):
+            documents = _list_effective_documents(ini, app, names, ini_only, {})
     except ConfigError:
-        # Not an error: the override may be a workaround for a missing or broken file.
-        return ()
-    return format_unused_file_warnings(
-        documents[-1], f"SERVERNAME comes from {config.source}", environment.environ
+        return config
+    if environ.get(CA_FILE.variable):
+        environ[TLS.variable] = "yes"  # A CA file implies TLS, so that setting is not lost.
+    visible = tuple(
+        warning
+        for document in filter(has_empty_servername, documents)
+        for warning in format_unused_file_warnings(document, reason, environ)
     )
+    return replace(config, ignored=(*visible, *ignored), servername_warnings=visible)
 
 
 def _config_from_argument(servers: object) -> Config:
@@ -523,7 +534,7 @@ def _make_config(
     if document is None:
         return Config(servername=servername, source=source, trail=(*trail, last_step))
     warnings = document.warnings()
-    ignored_servernames = find_ignored_servernames(document) if warnings else ()
+    ignored_servernames = find_ignored_servernames(document)
     # An ignored SERVERNAME line appears in both lists. Keep the warning that includes advice.
     with_advice = {(warning.line, warning.column): warning for warning in ignored_servernames}
     ignored_settings = find_ignored_settings(document)
@@ -535,7 +546,8 @@ def _make_config(
         mtime_ns=document.mtime_ns,
         size_bytes=len(document.raw),
         warnings=(
-            *(with_advice.get((warning.line, warning.column), warning) for warning in warnings),
+            *(with_advice.pop((warning.line, warning.column), warning) for warning in warnings),
+            *with_advice.values(),
             *ignored_settings,
             *find_misplaced_keys(document),
             *find_ignored_ports(document, servername),

@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 
 from palclient.core.error_messages import has_specific_cause, has_storage_failure
 from palclient.core.flow import SHORT_TIMEOUT_DETAIL, FailureKind
+from palclient.core.protocol import UNAUTHORIZED
 from palclient.core.servername_check import (
     NOT_JOINED,
     MismatchKind,
@@ -18,6 +19,7 @@ from palclient.diagnosis import catalog
 from palclient.diagnosis.catalog import CheckDefinition, Verdict
 from palclient.diagnosis.data import DiagnosticData
 from palclient.errors import CheckoutDenied, PalError, TriadUnavailable
+from palclient.formats.access_key import explain_quoted_key
 from palclient.formats.search_path import contains_only_servers
 from palclient.licenses.file.checks import check_expiry, check_servername
 from palclient.models import DEFAULT_PORTS, FeatureUsage, NodeStatus
@@ -547,7 +549,7 @@ def _check_features(data: DiagnosticData) -> Assessment:
         reason = _classify_error(data.usage_error)
         if reason not in catalog.FEATURES.reasons:
             reason = "no-answer"
-        return "", [(reason, data.usage_error.message)]
+        return "", [(reason, _describe_error(data.usage_error, data))]
     if not (data.usage or data.is_complete):
         return _TIMED_OUT
     pools = [pool for pool in data.usage if data.feature in {None, pool.feature}]
@@ -609,7 +611,7 @@ def _check_seat(data: DiagnosticData) -> Assessment:
     if isinstance(error, TriadUnavailable) and has_storage_failure(error.probes):
         return "", [("cannot-store", error.message)]
     if error is not None:
-        return "", [(_classify_error(error), error.message)]
+        return "", [(_classify_error(error), _describe_error(error, data))]
     if not data.is_complete:
         return "", [("late", "Timed out before a seat could be checked out and released")]
     if data.grant is not None:
@@ -617,6 +619,13 @@ def _check_seat(data: DiagnosticData) -> Assessment:
     if not data.reaches_master:
         return _NO_MASTER  # skipped
     return SkippedCheck(message="there is no free seat to check out")
+
+
+def _describe_error(error: PalError, data: DiagnosticData) -> str:
+    is_key_rejected = _classify_error(error) == UNAUTHORIZED
+    if is_key_rejected and data.config and (hint := explain_quoted_key(data.config.access_key)):
+        return f"{error.message} {hint}"
+    return error.message
 
 
 def _classify_error(error: PalError) -> str:

@@ -12,6 +12,7 @@ from palclient.connection_settings import ACCESS_KEY, SETTINGS
 from palclient.errors import ConfigError, IniError
 from palclient.formats.ini import IniDocument, IniWarning
 from palclient.secrecy import SECRET_NAMES, hide_secrets, register_secret
+from palclient.text.lexical import QUOTES
 
 INI_KEY = ACCESS_KEY.key
 # Well below the header size limits of servers and proxies.
@@ -91,6 +92,19 @@ def read_access_key(
         return parse_access_key(entry.value, location), ""
     except ConfigError:
         return None, f"{location}: {INI_KEY} is ignored: a key must be {_KEY_FORMAT}."
+
+
+def explain_quoted_key(key: AccessKey | None) -> str:
+    """Return advice for a rejected key if it is in quotes, or else an empty string.
+
+    The quotes are never stripped, because a valid key may contain them.
+    """
+    if key is None or not {key._text[0], key._text[-1]}.issubset(QUOTES):  # noqa: SLF001
+        return ""
+    return (
+        f"The access key ({key.source}) is in quotes, which were sent as part of it."
+        " Remove the quotes."
+    )
 
 
 def reject_appended_key(document: IniDocument) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator
 
 from palclient.errors import ServerNameError
 from palclient.formats.ini import IniDocument, IniEntry, IniWarning
@@ -13,6 +13,11 @@ from palclient.text.lexical import LINE_END
 
 MAX_WARNINGS = 20
 _PORT_KEYS = ("PORT", "SERVERPORT")
+# A line with nothing but servers, perhaps under a numbered key. An e-mail address does not match.
+_SERVER_LINE = (
+    r"(?ai)(?:SERVERNAME_?[0-9]\s*=(?=.*@))?[\s,\"']*+"
+    r"((?:[0-9]*@[][\w.:-]++[\s,]*+){1,3}|[\w.-]++)[\s,\\\"']*+(?:[;#].*)?"
+)
 
 
 def has_empty_servername(document: IniDocument) -> bool:
@@ -29,7 +34,7 @@ def has_empty_servername(document: IniDocument) -> bool:
 
 
 def find_ignored_servernames(document: IniDocument) -> tuple[IniWarning, ...]:
-    """Warn about SERVERNAME lines that are outside any section or overridden by another value."""
+    """Warn about SERVERNAME lines that are outside any section, overridden or continued."""
     entries = document.entries()
     effective = document.find()
     effective_value = None if effective is None else _normalize(effective.value)
@@ -43,10 +48,50 @@ def find_ignored_servernames(document: IniDocument) -> tuple[IniWarning, ...]:
         message = f"This {entry.key} is ignored: {entry.shadowed_by}."
         if not entry.section:
             message += " Move it into a section, such as [License]."
-        if entry is ignored[-1] and (triad := _combine_into_triad(entries)):
+        if entry is ignored[-1] and (triad := _combine_into_triad(line.value for line in entries)):
             message += f" For a triad, use a single line: SERVERNAME={triad}"
         warnings.append(IniWarning(line=entry.line, column=entry.column, message=message))
+    if effective is not None:
+        warnings += find_continued_servername(document, effective)
     return tuple(warnings)
+
+
+def find_continued_servername(document: IniDocument, entry: IniEntry) -> Iterator[IniWarning]:
+    """Yield one warning if more servers follow on the lines below a SERVERNAME ``entry``."""
+    listed = _split_servers(entry.value)
+    if len(listed) >= 3:
+        return
+    known = set(map(_normalize, listed))
+    below = _iter_servers_below(document, entry)
+    lines = {server: line for line, server in below if _normalize(server) not in known}
+    if not lines:
+        return
+    triad = _combine_into_triad([*listed, *lines])
+    # A bare word may be another application's key, unless it completes a triad of bare hosts.
+    is_bare_triad = triad is not None and "@" not in entry.value
+    if is_bare_triad or all("@" in server for server in lines):
+        example = triad or "27000@lic1,27000@lic2,27000@lic3"
+        message = (
+            f"This server is ignored: {entry.key} ends with line {entry.line}."
+            f" For a triad, use a single line: SERVERNAME={example}"
+        )
+        yield IniWarning(line=min(lines.values()), column=1, message=message)
+
+
+def _iter_servers_below(document: IniDocument, entry: IniEntry) -> Iterator[tuple[int, str]]:
+    """Yield ``(line number, server)`` up to the next setting or section."""
+    lines = LINE_END.split(document.text)[entry.line :]
+    for number, line in enumerate(map(str.strip, lines), start=entry.line + 1):
+        if not line or line.startswith((";", "#")):
+            continue
+        match = re.fullmatch(_SERVER_LINE, line)
+        if match is None:
+            return
+        yield from ((number, server) for server in _split_servers(match[1]))
+
+
+def _split_servers(text: str) -> list[str]:
+    return re.findall(r"[^\s,;\\]+", text)
 
 
 def find_ignored_ports(document: IniDocument, servername: ServerName) -> Iterator[IniWarning]:
@@ -68,9 +113,9 @@ def find_ignored_ports(document: IniDocument, servername: ServerName) -> Iterato
             yield IniWarning(line=entry.line, column=entry.column, message=message)
 
 
-def _combine_into_triad(entries: Sequence[IniEntry]) -> ServerName | None:
+def _combine_into_triad(servers: Iterable[str]) -> ServerName | None:
     """Return the triad that the lines describe, if they name three different servers."""
-    values = {_normalize(entry.value): entry.value for entry in entries if entry.value}
+    values = {_normalize(server): server for server in servers if server}
     if len(values) != 3:
         return None
     try:

@@ -17,6 +17,7 @@ from palclient.errors import (
     SeatsTaken,
     TriadUnavailable,
 )
+from palclient.formats.access_key import explain_quoted_key
 from palclient.platforms.clock import monotonic
 from palclient.runtime.file_io import BackgroundFileTask, poll_flow
 from palclient.runtime.process_exit import list_seat_owners
@@ -50,8 +51,15 @@ def add_error_hints(error: PalError, route: LicenseServerRoute, loader: ConfigLo
         mention_ignored_servernames(error, config)
     elif isinstance(error, SeatsTaken):
         _add_held_seats_hint(error, route.tracker.topology.cluster)
-    elif isinstance(error, CheckoutDenied) and error.reason == UNAUTHORIZED and config.key_warning:
-        error.advice = f"{config.key_warning}\n{error.advice}"
+    elif isinstance(error, CheckoutDenied):
+        add_access_key_hint(error, config)
+
+
+def add_access_key_hint(error: CheckoutDenied, config: Config) -> None:
+    """Prepend a hint if the access key was rejected, and is malformed or in quotes."""
+    hint = config.key_warning or explain_quoted_key(config.access_key)
+    if error.reason == UNAUTHORIZED and hint:
+        error.advice = f"{hint}\n{error.advice}"
 
 
 def mention_ignored_servernames(error: PalError, config: Config) -> None:

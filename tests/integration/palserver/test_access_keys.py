@@ -2,6 +2,8 @@
 
 import pytest
 
+from palclient import CheckoutDenied, Client, cli
+
 pytestmark = pytest.mark.real
 
 OLD_KEY = "old-0123456789abcdef"
@@ -155,3 +157,19 @@ def test_error_names_missing_key_file(server, tmp_path):
     """Errors mask arguments that look like keys, but must still show a long file name."""
     for name in ("the-keys-of-the-office.txt", tmp_path / "the-keys-of-the-office"):
         assert f"{name}: cannot be read" in server.start_expecting_error("--access-keys", name)
+
+
+@pytest.mark.parametrize("quote", ['"', "'", ""])
+def test_rejection_says_whether_key_is_in_quotes(server, keys_file, monkeypatch, capsys, quote):
+    server.start("--access-keys", keys_file)
+    monkeypatch.setenv("PALCLIENT_SERVERNAME", server.servername)
+    monkeypatch.setenv("PALCLIENT_ACCESS_KEY", f"{quote}{NEW_KEY}{quote}")
+    with Client() as client, pytest.raises(CheckoutDenied) as raised:
+        client.checkout("F")
+    messages = [str(raised.value)]
+    for command in ["doctor"], ["status", "--usage"]:
+        cli.main(command)
+        messages.append("".join(capsys.readouterr()))
+    for message in messages:
+        assert ("Remove the quotes" in " ".join(message.split())) is bool(quote)
+        assert NEW_KEY not in message

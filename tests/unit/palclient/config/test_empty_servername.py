@@ -206,3 +206,24 @@ def test_config_is_outdated_once_value_is_filled_in(write_ini):
     config = find_servername()
     write_ini("application", "1@application")
     assert config.is_outdated()
+
+
+@for_earlier_locations
+@pytest.mark.parametrize("site_value", ["", "1@site", "1@"])
+def test_variable_that_bypasses_tls_causes_visible_warning(
+    write_ini, settings_environ, location, site_value
+):
+    path = write_ini(location, settings="TLS=yes")
+    write_ini("site", site_value)
+    settings_environ["PALCLIENT_SERVERNAME"] = "1@variable"
+    config = find_servername()
+    [warning] = config.list_warnings()
+    assert warning.startswith(f"{path}, line 3: This TLS is ignored")
+    assert config.servername_warnings == (warning,)
+
+
+@pytest.mark.parametrize("name, value", [("PALCLIENT_TLS", "yes"), ("PALCLIENT_CAFILE", "ca.pem")])
+def test_variable_that_keeps_tls_causes_no_warning(write_ini, settings_environ, name, value):
+    write_ini("application", settings="TLS=yes")
+    settings_environ.update({"PALCLIENT_SERVERNAME": "1@variable", name: value})
+    assert find_servername().list_warnings() == []

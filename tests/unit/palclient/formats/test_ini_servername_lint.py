@@ -88,3 +88,26 @@ def test_port_key_warning_shows_example_for_first_server_without_port(port_line,
 def test_port_key_causes_no_warning_if_empty_or_file_has_no_servername(lines):
     document = read_ini(b"[License]\n" + lines)
     assert list(find_ignored_ports(document, parse_servername("lic1"))) == []
+
+
+@pytest.mark.parametrize(
+    "value, triad",
+    [
+        ("1@a\n1@b\n1@c", "1@a,1@b,1@c"),
+        ("1@a,\r\n  1@b,\r\n  1@c\r\nTLS=yes", "1@a,1@b,1@c"),
+        ("1@a\n\n; standby\n,1@b, 1@[::1] ; last", "1@a,1@b,1@[::1]"),
+        ("\n1@a\n1@b\n1@c", "1@a,1@b,1@c"),
+        ("1@a\nServerName2=1@b\nServerName3 = 1@c", "1@a,1@b,1@c"),
+        ("a\nb\nc", "@a,@b,@c"),
+    ],
+)
+def test_triad_on_several_lines_gets_single_line_as_advice(value, triad):
+    [warning] = find_ignored_servernames(make_ini_with_servernames([value]))
+    assert warning.message.endswith(f"SERVERNAME={triad}")
+
+
+@pytest.mark.parametrize(
+    "below", ["quiet\nfast", "help@example.com", ";1@b", "Old=1@b", "[Recent]\n1@b", "1@A"]
+)
+def test_other_lines_below_servername_cause_no_warning(below):
+    assert find_ignored_servernames(make_ini_with_servernames([f"1@a\n{below}"])) == ()
