@@ -15,6 +15,7 @@ Planning:
     parallel_planning   plans all files on a worker pool
     discovery           expands directories and glob patterns
     edit, diff          compute and display the change to one file
+    advisories          warns about changes that may have unintended effects
     hosts               matches ``--from-host`` patterns
     search_filter       skips other applications' files, using `classify`, `evidence` and `salvage`
     search_gaps         reports missing file names, and links that were not followed

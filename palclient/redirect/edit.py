@@ -19,9 +19,11 @@ from palclient.formats.ini import (
     make_missing_servername_error,
     read_ini,
 )
+from palclient.formats.ini_servername_lint import has_empty_servername
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
 from palclient.redirect import search_filter
+from palclient.redirect.advisories import warn_about_old_value, warn_about_other_name
 from palclient.redirect.classify import explain_add_skipped
 from palclient.redirect.diff import format_diff
 from palclient.redirect.evidence import LazyIniFile
@@ -202,6 +204,9 @@ def _plan_servername_update(
         return replace(
             outcome, status=Status.SKIPPED, why=Why.OTHER_SERVERNAME, reason=reason, new=""
         )
+    if request.to is None and old is None and has_empty_servername(document):
+        reason = "SERVERNAME is empty, so there is no port to change"
+        return replace(outcome, status=Status.SKIPPED, why=Why.NO_SERVERNAME, reason=reason, new="")
     # Changing the port requires a valid old value. Otherwise, servername() raises the parse error.
     new = request.to or _with_port(old or document.servername(), request.port)
     may_have_warnings = len(entries) < len(all_entries) or document.encoding != "8-bit"
@@ -213,6 +218,7 @@ def _plan_servername_update(
     warnings += tuple(
         _make_comment_warning(entry) for entry in outdated if _has_comment(entry.value)
     )
+    warnings += tuple(warn_about_old_value(document, first, request))
     splices = tuple(
         Splice(
             start=entry.span[0],
@@ -227,7 +233,7 @@ def _plan_servername_update(
         document,
         new,
         splices,
-        with_diff=request.with_diff,
+        request=request,
         line=first.line,
         old=first.value,
         warnings=warnings,
@@ -258,7 +264,7 @@ def _plan_servername_insert(
     splice = Splice(start=byte_offset, old=b"", new=document.encode(insertion))
     line += insertion[: insertion.index(entry)].count(newline)
     return _make_verified_change(
-        path, target, document, request.to, (splice,), with_diff=request.with_diff, line=line
+        path, target, document, request.to, (splice,), request=request, line=line
     )
 
 
@@ -296,7 +302,7 @@ def _make_verified_change(
     new: ServerName,
     splices: tuple[Splice, ...],
     *,
-    with_diff: bool,
+    request: ServerNameEditOptions,
     line: int,
     old: str = "",
     warnings: tuple[IniWarning, ...] = (),
@@ -304,8 +310,9 @@ def _make_verified_change(
     """Build a `FileChange`, after verifying that the edited file parses to the ``new`` value."""
     content = apply_splices(document.raw, splices)
     new_document = read_ini(content)
+    new_entry = new_document.servername_entry()
     # Try the cached parser first. If the value is invalid, servername() raises the parse error.
-    parsed = _parse_or_none(new_document.servername_entry().value) or new_document.servername()
+    parsed = _parse_or_none(new_entry.value) or new_document.servername()
     if parsed != new:
         raise ValueError("nothing is written: the result would not be read as the new value")
     return FileChange(
@@ -317,8 +324,8 @@ def _make_verified_change(
         splices=intern(splices),
         old_sha256=intern(sha256(document.raw)),
         new_sha256=intern(sha256(content)),
-        diff=intern(format_diff(document, content, splices)) if with_diff else "",
-        warnings=warnings,
+        diff=intern(format_diff(document, content, splices)) if request.with_diff else "",
+        warnings=(*warnings, *warn_about_other_name(path, new_entry, request)),
     )
 
 

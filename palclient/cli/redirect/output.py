@@ -56,7 +56,15 @@ _ROUTINE_SKIP_REASONS = {
     Why.NO_SERVERNAME: "no SERVERNAME",
     Why.OTHER_SERVERNAME: "another SERVERNAME",
 }
-_SKIP_LABELS = {**_ROUTINE_SKIP_REASONS, Why.UNRELATED: "unrelated to licensing"}
+_SKIP_LABELS = {
+    **_ROUTINE_SKIP_REASONS,
+    Why.UNRELATED: "unrelated to licensing",
+    Why.NOTHING_FOUND: "without a matching file",
+    Why.FOLDER: "not a file",
+    Why.CHANGED_SINCE: "modified in the meantime",
+}
+# With these reasons, the path may be a directory, such as the mount point of an offline machine.
+_UNREAD_REASONS = frozenset({Why.NOTHING_FOUND, Why.SYSTEM, Why.SILENT, Why.UNTRIED})
 
 
 def get_status_labels(*, is_undo: bool, is_dry_run: bool) -> dict[Status, str]:
@@ -89,6 +97,7 @@ def print_summary(
     """
     rows = [
         *_list_warnings(report),
+        *_list_empty_searches(report),
         *_list_files(report, Status.SKIPPED),
         *_list_files(report, Status.FAILED),
     ]
@@ -141,12 +150,23 @@ def _list_warnings(report: RedirectReport) -> Iterator[tuple[str, str, str]]:
     return _truncate_rows("warning", warnings)
 
 
+def _list_empty_searches(report: RedirectReport) -> Iterator[tuple[str, str, str]]:
+    """Yield one row for all the directories without a matching file, and one for such patterns."""
+    paths_by_reason = defaultdict[str, list[str]](list)
+    for outcome in report.outcomes:
+        if outcome.why is Why.NOTHING_FOUND:
+            paths_by_reason[outcome.reason].append(outcome.path)
+    for reason, paths in paths_by_reason.items():
+        location = paths[0] if len(paths) == 1 else f"{len(paths)} paths, such as {paths[0]}"
+        yield Status.SKIPPED.value, location, reason
+
+
 def _list_files(report: RedirectReport, status: Status) -> Iterator[tuple[str, str, str]]:
     """Return the summary rows for the files with ``status`` that need individual attention."""
     is_single_file = len(report.outcomes) == 1
     rows = []
     for outcome in report.of(status):
-        if outcome.why is Why.UNRELATED:
+        if outcome.why in {Why.UNRELATED, Why.NOTHING_FOUND}:
             continue  # These have their own section in the summary.
         # `why` is the reason code, and `reason` is the message for the user.
         is_routine_skip = outcome.why in _ROUTINE_SKIP_REASONS
@@ -183,13 +203,11 @@ def _format_counts(report: RedirectReport, labels: Mapping[Status, str]) -> str:
 
 
 def _format_skip_reasons(skipped: Iterable[FileOutcome]) -> str:
-    """Format the three most common reasons for skipping files, with their counts."""
-    reasons = Counter(
-        _SKIP_LABELS.get(outcome.why, outcome.reason) if outcome.why else outcome.reason
-        for outcome in skipped
+    """Format the reasons for skipping files with their counts, the most common first."""
+    labels = Counter(
+        _SKIP_LABELS.get(outcome.why, outcome.why.value) for outcome in skipped if outcome.why
     )
-    text = "; ".join(f"{count} {reason}" for reason, count in reasons.most_common(3))
-    return escape_unprintable(text) + ("; ..." if len(reasons) > 3 else "")
+    return "; ".join(f"{count} {label}" for label, count in labels.most_common())
 
 
 def open_csv_report(path: str) -> TextIO:
@@ -334,8 +352,11 @@ def _make_machine_resolver(report: RedirectReport) -> Callable[[str], str]:
     the paths' common ancestor, such as ``pc7`` in ``/mnt/clients/pc7/app/client.ini``.
     """
     split_directory = lru_cache(1)(lambda directory: Path(directory).absolute().parts)
+    directories = _guess_directories(report)
 
     def get_parent_parts(path: str) -> tuple[str, ...]:
+        if path in directories:
+            return split_directory(path)
         directory, name = os.path.split(path)
         if name in {"", "."}:
             return Path(path).absolute().parent.parts
@@ -355,6 +376,23 @@ def _make_machine_resolver(report: RedirectReport) -> Callable[[str], str]:
         return relative_parts[0] if relative_parts else ancestor
 
     return get_machine
+
+
+def _guess_directories(report: RedirectReport) -> set[str]:
+    """Return the report's paths that seem to be directories, without I/O, which could hang.
+
+    A machine's name may contain dots, so only the extensions of the run's files indicate a file.
+    """
+    unread_paths = []
+    file_names = set()
+    for outcome in report.outcomes:
+        if outcome.why in _UNREAD_REASONS and outcome.line is None:
+            unread_paths.append(outcome.path)
+        else:
+            file_names.add(os.path.split(outcome.path)[1].lower())
+    extensions = {Path(name).suffix for name in file_names} - {""}
+    file_endings = (".ini", "*", *extensions)
+    return {path for path in unread_paths if not path.lower().endswith(file_endings)}
 
 
 def _find_common_prefix(directories: Iterator[tuple[str, ...]]) -> tuple[str, ...]:

@@ -33,6 +33,7 @@ class _ReviewItem(NamedTuple):
     section: str
     text: str
     is_important: bool  # never truncated, and preferred as its group's example
+    topic: str = ""  # keeps different warnings about like-named files in separate groups
 
 
 def list_review_items(report: RedirectReport, from_hosts: Iterable[str]) -> Iterator[str]:
@@ -60,14 +61,16 @@ def _list_advisories(outcomes: Iterable[FileOutcome]) -> Iterator[_ReviewItem]:
             if isinstance(warning, OwnershipAdvisory):
                 yield _ReviewItem(outcome.path, warning.section, text, is_important=True)
             elif isinstance(warning, Advisory):
-                yield _ReviewItem(outcome.path, "", text, is_important=False)
+                # A skipped file's warning quotes its value, so it cannot serve as a topic.
+                topic = warning.message if outcome.status is Status.CHANGED else ""
+                yield _ReviewItem(outcome.path, "", text, is_important=False, topic=topic)
 
 
 def _format_groups(kind: str, items: Iterable[_ReviewItem]) -> Iterator[str]:
-    """Yield one line per file name and section, with a count and an example."""
-    groups = defaultdict[tuple[str, str], list[_ReviewItem]](list)
+    """Yield one line per file name, section and topic, with a count and an example."""
+    groups = defaultdict[tuple[str, str, str], list[_ReviewItem]](list)
     for item in items:
-        groups[normalize_file_name(item.path), item.section.lower()].append(item)
+        groups[normalize_file_name(item.path), item.section.lower(), item.topic].append(item)
     other_lines = []
     for group in groups.values():
         example = max(group, key=lambda item: item.is_important)

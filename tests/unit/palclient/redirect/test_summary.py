@@ -195,3 +195,71 @@ def test_unresponsive_link_does_not_fail_run(run_redirect, monkeypatch):
 def test_diff_shows_non_ascii_comments(tmp_path, encoding):
     (tmp_path / "Cam.ini").write_text(f"; Büro Århus\x9b\n{CLIENT_INI}", encoding=encoding)
     assert "\n ; Büro Århus\\x9b\n" in plan_redirect(tmp_path, to=NEW_SERVERNAME).diff()
+
+
+def test_empty_and_continued_values_get_separate_warnings(run_redirect):
+    for machine, value in ("a", ""), ("b", '" "'), ("c", "1@a\n1@b\n1@c"):
+        write_file(f"pcs/{machine}/palclient.ini", f"[License]\nSERVERNAME={value}\n")
+    output = run_redirect()
+    continued, empty = sorted(lines_starting_with(output, "warning"))
+    assert "single line" in continued
+    assert "(2 files)" in empty
+    assert "--from-host" in empty
+    assert "3 changed" in output
+
+
+@pytest.mark.parametrize(
+    "settings, arguments",
+    [
+        ("TLS=yes\nLICENSE_ACCESS_KEY=0123456789abcdef", []),
+        ("LICENSE_SITE_SETTINGS=yes", []),
+        ("", ["--from", ""]),
+    ],
+)
+def test_harmless_or_deliberate_filling_causes_no_warning(run_redirect, settings, arguments):
+    write_file("pcs/a/palclient.ini", f"[License]\nSERVERNAME=\n{settings}")
+    output = run_redirect(*arguments)
+    assert "1 changed" in output
+    assert "warning" not in output
+
+
+def test_port_change_skips_empty_value(tmp_path, capsys):
+    write_file(tmp_path / "app/palclient.ini", "[License]\nSERVERNAME=\n")
+    write_file(tmp_path / "site/palclient.ini", "[License]\nSERVERNAME=1@a\n")
+    command = ["redirect", str(tmp_path), "--port", "2"]
+    assert main(command) == 0
+    assert "1 changed, 0 already right, 1 skipped (1 no SERVERNAME)" in capsys.readouterr().out
+    assert main([*command, "--check"]) == 0
+
+
+@pytest.mark.parametrize("argument", ["pcs/**/*.ini", "pcs/a/scan.ini"])
+def test_changed_file_that_ini_name_does_not_select_gets_warning(run_redirect, argument):
+    write_file("pcs/a/client.ini")
+    write_file("pcs/a/scan.ini", UNRELATED_INI)
+    [warning] = lines_starting_with(run_redirect(argument, "--ini-name", "CLIENT.INI"), "warning")
+    assert "pcs/a/scan.ini, line 2: --ini-name does not apply" in warning
+
+
+def test_machines_without_product_are_grouped_and_reasons_are_labeled(tmp_path, capsys):
+    write_file(tmp_path / "pc/client.ini")
+    (tmp_path / "pc/old.ini").mkdir()
+    for number in range(30):
+        (tmp_path / f"bare{number}").mkdir()
+    main(["redirect", *map(str, tmp_path.iterdir()), "--to", NEW_SERVERNAME, "--check"])
+    out, err = capsys.readouterr()
+    assert "31 skipped (30 without a matching file; 1 not a file)" in out
+    assert "skipped: 30 paths, such as" in err
+    assert err.count("bare") == 1
+
+
+@pytest.mark.parametrize("name", ["off", "off/", "off.corp.example", "10.0.0.7", "off/*"])
+@pytest.mark.parametrize("is_empty", [True, False])
+def test_offline_machine_is_listed_by_name(tmp_path, capsys, name, is_empty):
+    machine = name.partition("/")[0]
+    write_file(tmp_path / "pc1/app/client.ini")
+    if is_empty:
+        (tmp_path / machine).mkdir()
+    paths = [f"{tmp_path}/pc1", f"{tmp_path}/{name}"]
+    main(["redirect", *paths, "--to", NEW_SERVERNAME, "--check", "--by-machine"])
+    lines = capsys.readouterr().out.splitlines()
+    assert [line.partition(":")[0] for line in lines[:2]] == ["pc1", machine]
