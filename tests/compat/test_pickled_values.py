@@ -1,4 +1,4 @@
-"""Public values can be pickled by this version and loaded by the latest release, and vice versa.
+"""Public values can be pickled by this version and loaded by releases since 0.8.0, and vice versa.
 
 A pickle names the module of each class and function in it, so those cannot move. A release also
 rejects a field of a ``Value`` that it does not know.
@@ -22,11 +22,11 @@ def current_output(tmp_path_factory):
     return run_pickle_program(CURRENT_SOURCE, tmp_path_factory.mktemp("current"))
 
 
-@pytest.fixture(scope="module")
-def release_output(current_output, tmp_path_factory):
-    """The latest release's own pickled values, and the result of unpickling the current ones."""
+@pytest.fixture(scope="module", params=RELEASES[RELEASES.index("55a01205") :])
+def release_output(request, current_output, tmp_path_factory):
+    """A release's own pickled values, and the result of unpickling the current ones."""
     return run_pickle_program(
-        release_source(RELEASES[-1]), tmp_path_factory.mktemp("release"), current_output
+        release_source(request.param), tmp_path_factory.mktemp("release"), current_output
     )
 
 
@@ -36,7 +36,7 @@ def test_pickle_program_covers_every_released_value_class(release_output):
 
 
 def test_released_values_load_in_current_version(release_output, tmp_path):
-    """Values pickled by the latest release keep every field when this version unpickles them.
+    """Values pickled by a release keep every field when this version unpickles them.
 
     Each value is described as a list of "field = value" lines. This version may add fields.
     """
@@ -46,7 +46,7 @@ def test_released_values_load_in_current_version(release_output, tmp_path):
 
 
 def test_current_values_load_in_release(release_output, current_output):
-    """The latest release can unpickle this version's values, and sees the same field values.
+    """A release can unpickle this version's values, and sees the same field values.
 
     Each value is described as a list of "field = value" lines. The release may know fewer fields.
     """

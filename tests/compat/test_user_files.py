@@ -21,6 +21,7 @@ from tests.support.processes.servers import DAY_S
 from tests.support.releases import (
     CURRENT_SOURCE,
     DESKTOP_RELEASES,
+    HANDOVER_RELEASES,
     SETTINGS_FILE_RELEASES,
     STORED_FIXTURES_DIR,
     home_environment,
@@ -147,6 +148,20 @@ def test_released_saved_server_merges_user_and_site_settings(monkeypatch):
     assert config.tls.wanted is True
     assert config.access_key.source.startswith(config.path)
     assert "proxy:3128" in str(config.proxy.choice)
+
+
+@pytest.mark.usefixtures("metadata")
+@pytest.mark.parametrize("metadata", HANDOVER_RELEASES, indirect=True)
+def test_released_saved_server_keeps_own_ca_file_and_proxy(monkeypatch):
+    """The site file sets both too, but only its access key applies."""
+    for name in ("XDG_CONFIG_DIRS", "WIN_PD_OVERRIDE_COMMON_APPDATA"):
+        monkeypatch.setenv(name, str(Path("site").resolve()))
+    config = palclient.find_servername(app="chart")
+    assert str(config.servername) == "1@own"
+    assert config.tls.wanted is True
+    assert Path(config.tls.ca_file) == Path(config.path).with_name("home.pem")
+    assert "home-proxy:3128" in str(config.proxy.choice)
+    assert config.access_key.header[1] == "Bearer the-key-of-the-site"
 
 
 def test_released_node_locked_license_works_and_detects_clock_rollback(checkout_after):

@@ -29,6 +29,7 @@ RELEASES = (
     "3781744a",
     "b1775fb5",
     "55a01205",
+    "e4a3cadc",
 )
 """Oldest first. The first two both report version 0.1.0, so all are named by commit."""
 
@@ -49,6 +50,9 @@ PREVIOUS_SERVER_RELEASES = RELEASES[6:]
 
 CHECKPOINT_RELEASES = RELEASES[8:]
 """Releases that write checkpoints to a managed etcd, and include ``pytest_palclient``."""
+
+HANDOVER_RELEASES = RELEASES[9:]
+"""Releases whose master can step aside, and whose INI search passes an empty SERVERNAME."""
 
 COMPARED_RELEASES = (*RELEASES[:4], RELEASES[-1])
 """Releases whose output is compared with the current source's, which is slow.

@@ -53,6 +53,8 @@ def make_settings():
 def make_file_results():
     """Return sample results of parsing and redirecting files to pickle, by label."""
     plan = palclient.plan_redirect(["a.ini", "b.ini", "missing.ini"], to="27000@new")
+    if hasattr(plan, "notes"):  # since 0.9.0
+        plan = dataclasses.replace(plan, notes=("A linked directory was not searched.",))
     return {
         "ini file": palclient.read_ini(INI),
         "license file": palclient.read_license_file(LICENSE),

@@ -10,7 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.support.etcd.cluster import ETCD, to_base64
+from tests.support.etcd.cluster import ETCD, ETCD_SEARCH_PATH, to_base64
 from tests.support.etcd.keyed_triad import KeyAuthenticatedTriad
 from tests.support.etcd.managed_triad import wait_until_healthy
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S
@@ -47,6 +47,8 @@ fixture_dir.mkdir()
 with tempfile.TemporaryDirectory() as temp_dir, KeyAuthenticatedTriad(Path(temp_dir)) as triad:
     for number, node in enumerate(triad.nodes, 1):
         install_version(source, node)
+        # The server must find etcd, and must not import the packages in the working directory.
+        node.environment |= {"PATH": ETCD_SEARCH_PATH, "PYTHONSAFEPATH": "1"}
         init_dir = node.directory / "new"
         name = f"lic{number}"
         assert (

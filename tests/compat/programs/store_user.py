@@ -87,6 +87,17 @@ save_override(
     INI_NAMES,
 )
 
+# The user saves a server in a file that has an empty SERVERNAME, a CA file and a proxy.
+for owner, settings in (
+    ("site", "SERVERNAME=1@site\nLICENSE_ACCESS_KEY=the-key-of-the-site"),
+    ("home", "SERVERNAME="),
+):
+    (fixture_dir / owner / "chart").mkdir()
+    (fixture_dir / owner / "chart/palclient.ini").write_text(
+        f"[License]\n{settings}\nCAFILE={owner}.pem\nPROXY=http://{owner}-proxy:3128\n"
+    )
+palclient.save_servername("1@own", app="chart")
+
 assert claim_reminder("Sketch")
 wall_clock.read_clock = lambda: metadata["wall_s"] + 10 * 86_400
 name = "second-trial.lic"
