@@ -108,7 +108,9 @@ def flatten(value, path=""):
         children = enumerate(sorted(value))
     else:
         return [f"{path} = {'function' if callable(value) else repr(value)}"]
-    return [line for name, child in children for line in flatten(child, f"{path}.{name}")]
+    lines = [line for name, child in children for line in flatten(child, f"{path}.{name}")]
+    # Without a line, a collection that lost its items would look like an unknown field.
+    return lines or [f"{path} = empty"]
 
 
 def unpickle_and_flatten(pickle_hex):
