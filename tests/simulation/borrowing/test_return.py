@@ -251,9 +251,9 @@ def test_failed_return_finishes_in_background_if_file_cannot_be_restored(borrowe
     lease = borrower.checkout_and_borrow()
     replace_file = files.replace_file
 
-    def write_then_fill_disk(*args):
+    def write_then_fill_disk(*args, **kwargs):
         mock_replace.side_effect = OSError(28, "No space left")
-        replace_file(*args)
+        replace_file(*args, **kwargs)
 
     with patch.object(files, "replace_file", side_effect=write_then_fill_disk) as mock_replace:
         error = borrower.fail_with_fault("offline", lease.return_borrowed)
