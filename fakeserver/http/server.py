@@ -391,7 +391,8 @@ class HttpServer:
         status: Answer | codec.Refused,
     ) -> None:
         is_master = isinstance(status, Answer) and status.body.get("state") == "master"
-        rejection = unauthorized_response(headers, is_master=is_master)
+        has_key = b"authorization" in dict(headers)
+        rejection = unauthorized_response(has_key=has_key, is_master=is_master)
         respond(codec.write_reply(rejection.status, self._with_node_info(rejection.body)))
 
     def body_limit_bytes(

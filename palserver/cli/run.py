@@ -113,11 +113,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         choices=ROLES,
         help="which SERVER line to use if several match this machine's host ID",
     )
-    _add_etcd_arguments(parser)
+    _add_triad_arguments(parser)
 
 
-def _add_etcd_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the flags that configure etcd, which only a three-server cluster needs."""
+def _add_triad_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the flags that only a three-server cluster needs."""
     group = parser.add_argument_group("triad (three SERVER lines)")
     add = group.add_mutually_exclusive_group().add_argument
     add(
@@ -151,6 +151,11 @@ def _add_etcd_arguments(parser: argparse.ArgumentParser) -> None:
         "--etcd-login": "file containing NAME:PASSWORD, if etcd requires authentication",
     }.items():
         add(flag, metavar="FILE", type=parse_path, help=help_text)
+    for flag, help_text in {
+        "--no-relay": "neither relay clients' requests to the master, nor accept relayed requests",
+        "--no-step-aside": "stay master even if clients cannot reach this server",
+    }.items():
+        add(flag, action="store_true", help=help_text)
 
 
 def _parse_access_keys_path(text: str) -> Path:

@@ -28,6 +28,9 @@ _FILE_FORMAT = FileFormatSpec(
 )
 _BOOLEANS = dict.fromkeys(["yes", "true", "on", "1"], True)
 _BOOLEANS |= dict.fromkeys(["no", "false", "off", "0"], False)
+_NEWER_KEYS = frozenset({"no-relay", "no-step-aside"})
+"""Older releases reject these in their section, and ignore them in other programs' sections."""
+
 _SYNTAX_ADVICE = "Write one setting per line, for example: ttl = 120"
 _TEMPLATE_HEADER = """\
 # palserver settings. Each key is a `palserver run` flag, and paths are relative to this file.
@@ -104,7 +107,7 @@ def _parse_lines(path: Path, actions: Mapping[str, argparse.Action]) -> Iterator
         raw_key = assignment[1] if assignment else line.removeprefix("--")
         key = raw_key.lower().replace("_", "-")
         if section != SECTION:
-            if key in actions:
+            if key in actions and key not in _NEWER_KEYS:
                 message = f"{key} is not in the section [{SECTION}]"
                 raise make_line_error(name, number, message, f"Add the line [{SECTION}] above it.")
         elif key in actions and (assignment or actions[key].nargs == 0):
@@ -194,7 +197,7 @@ def render_template(parser: argparse.ArgumentParser, values: Mapping[str, str]) 
     """Generate a documented settings file that sets ``values`` and comments out all other keys."""
     lines = [_TEMPLATE_HEADER, f"[{SECTION}]"]
     for key, action in get_actions_by_key(parser).items():
-        if action.help == argparse.SUPPRESS:
+        if action.help == argparse.SUPPRESS or key in _NEWER_KEYS:
             continue
         help_text = (action.help or "") % vars(action)
         if action.dest == "state_dir":  # The default shown is this user's, not the service's.

@@ -21,7 +21,16 @@ DEFAULT_WARN_DAYS = 30
 SERVER_KEY_FILE = "server.pem"
 """The server's private signing key. Written by ``palserver init``; expected next to the license."""
 
-RELOADABLE_SETTINGS = ("license", "more_licenses", "options", "access_keys", "alias", "warn_days")
+RELOADABLE_SETTINGS = (
+    "license",
+    "more_licenses",
+    "options",
+    "access_keys",
+    "alias",
+    "warn_days",
+    "no_relay",
+    "no_step_aside",
+)
 """The settings that a reread always applies. See `merge_reloadable_settings`."""
 
 
@@ -82,6 +91,8 @@ class Settings:
     etcd_cert: Path | None = None
     etcd_key: Path | None = None
     etcd_login: Path | None = None
+    no_relay: bool = False
+    no_step_aside: bool = False
 
     @property
     def licenses(self) -> tuple[Path, ...]:

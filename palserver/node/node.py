@@ -40,6 +40,7 @@ from palserver.model.seats import SeatRecord
 from palserver.model.timing import HOUR_S, LONG_AGO
 from palserver.node import plaintext_clients
 from palserver.node.adaptive_ttl import AdaptiveLeaseTtl
+from palserver.node.admission import AdmissionControl
 from palserver.node.configuration import build_node_config, build_request_guard, with_clock_state
 from palserver.node.master import MasterRequestProcessor, ResponseFuture
 from palserver.state_dir.clock_file import read_saved_clock, write_saved_clock
@@ -47,6 +48,7 @@ from palserver.state_dir.debug_log import DebugLog
 from palserver.store.base import MasterTerm, SeatStore, StoreError
 from palserver.wire.codec import Headers
 from palserver.wire.guard import unauthorized_response
+from palserver.wire.relay import RawRequest
 
 TICK_INTERVAL_S = 0.25
 RETRY_AFTER_S = 0.1
@@ -69,6 +71,7 @@ class LicenseServerNode:
 
     Attributes:
         files: The active files, from which ``config``, ``guard`` and ``digests`` are derived.
+        admission: Applies the rate limits to relayed requests.
         addresses: The IP addresses on which the server listens.
         alerts_by_source: Alerts from other components, each under its own key.
         denial_counts: Denials since startup, by feature (empty if unknown) and reason.
@@ -102,6 +105,7 @@ class LicenseServerNode:
         self._denial_aggregator = DenialAggregator()
         self.adaptive_ttl = AdaptiveLeaseTtl(fixed=settings.ttl is not None)
         self.plaintext_clients = plaintext_clients.PlaintextClientTracker()
+        self.admission = AdmissionControl()
         self.addresses: Sequence[str] = ()
         self.alerts_by_source: dict[str, Sequence[Alert]] = {}
         self.debug_log = debug_log
@@ -156,7 +160,7 @@ class LicenseServerNode:
         majority = self.clock_monitor.find_overruling_clock(wall_s - elapsed_s)
         return majority.wall_s + elapsed_s if majority else wall_s
 
-    def _update_active_license_lines(self) -> None:
+    def update_active_license_lines(self) -> None:
         """Switch to the license lines that apply now, such as a renewal in another file."""
         files = self.files.as_of(self.license_time_s())
         if files.has_same_license(self.files):
@@ -256,7 +260,7 @@ class LicenseServerNode:
         """
         loop = asyncio.get_running_loop()
         future: ResponseFuture = loop.create_future()
-        self._update_active_license_lines()
+        self.update_active_license_lines()
         if isinstance(call.request, Status):
             future.set_result(ApiResponse(status=200, body=self._build_status()))
         elif master := self.master:
@@ -264,6 +268,14 @@ class LicenseServerNode:
         else:
             self._wait_for_master(call, future)
         return future
+
+    def handle_long_poll(self, call: ClientCall, _raw: RawRequest, /) -> ResponseFuture:
+        """Like `handle_call`, but a triad's standby may relay the request to the master."""
+        return self.handle_call(call)
+
+    def offer_relay(self, response: ApiResponse, _call: ClientCall, _: Headers, /) -> ApiResponse:
+        """Add to a redirect or status whether this server can relay requests. Triad only."""
+        return response
 
     def _wait_for_master(self, call: ClientCall, future: ResponseFuture) -> None:
         """Hold a request as a long poll until a master is elected or the client's timeout expires.
@@ -286,10 +298,17 @@ class LicenseServerNode:
         """Return a 401 response if a required access key is missing or wrong. Logs checkouts."""
         if self.guard.is_authorized(call.request, headers):
             return None
-        rejection = unauthorized_response(headers, is_master=self.master is not None)
+        return self.deny_access(call, has_key=b"authorization" in dict(headers))
+
+    def deny_access(self, call: ClientCall, *, has_key: bool) -> ApiResponse:
+        """Build the 401 response to a request, and log it if it is a checkout."""
+        rejection = unauthorized_response(has_key=has_key, is_master=self.master is not None)
         if self.master and isinstance(call.request, Checkout):
             self._record_usage((), add_denial_cause(deny(call.request, rejection)).usage_events)
         return rejection
+
+    def record_arrival(self, call: ClientCall) -> None:
+        """Record that a request has arrived, before it waits for admission. Triad only."""
 
     def record_contact(self, call: ClientCall, headers: Headers) -> None:
         """Record a request as evidence that clients can reach this server. Triad only."""
@@ -364,6 +383,10 @@ class LicenseServerNode:
     def seats_in_use(self, feature: str) -> int:
         """Count the held seats of a feature that are known to this server."""
         return self._master.seats_in_use(feature) if self._master else 0
+
+    def count_relays(self) -> tuple[int, int] | None:
+        """Count the machines now relayed, and the requests this server has relayed. Triad only."""
+        return None
 
     def pool_usage(self) -> Sequence[Any]:
         """Return each feature's seat counts. Empty unless this server is master."""
@@ -467,7 +490,7 @@ class LicenseServerNode:
     async def tick(self) -> None:
         """Do periodic maintenance: check the clock and license dates, log alerts, save history."""
         self.poll_clock()
-        self._update_active_license_lines()
+        self.update_active_license_lines()
         if master := self.master:
             master.tick(self.config, self.adaptive_ttl.extended_ttl_s)
         self._on_store_change()

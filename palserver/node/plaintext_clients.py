@@ -21,11 +21,13 @@ log = logging.getLogger("palserver")
 class PlaintextClientTracker:
     """Tracks the open plaintext connections that have carried seat requests.
 
-    Each running application keeps one connection, so this also counts the clients.
+    Each running application keeps one connection, so this also counts the clients. A relayed
+    machine has no connection here, and counts as one for a TTL after each request.
     """
 
     def __init__(self) -> None:
         self._connections: set[Hashable] = set()
+        self._relayed_at: dict[str, float] = {}
         self._logged_addresses: set[str] = set()
         self._last_disconnect_s = clock.wall_s()
 
@@ -43,6 +45,18 @@ class PlaintextClientTracker:
         ):
             self._logged_addresses.add(address)
             log.info("The client at %s is not using TLS.", address)
+
+    def add_relayed(self, client: str, address: str) -> None:
+        """Record a request that a standby received without TLS."""
+        self._relayed_at[client] = clock.elapsed_s()
+        self.add(client, address)
+
+    def expire_relayed(self, ttl_s: float) -> None:
+        """Stop counting the relayed machines whose leases must have expired."""
+        cutoff = clock.elapsed_s() - ttl_s
+        for client in [client for client, at in self._relayed_at.items() if at < cutoff]:
+            del self._relayed_at[client]
+            self.discard(client)
 
     def discard(self, connection: Hashable) -> None:
         """Record that a connection has closed."""

@@ -53,6 +53,7 @@ tests/simulation/etcd_triad runs this code under faults, and with individual saf
     prefix           discovery of the triad's key prefix in etcd
     health_exchange  sharing each server's health with its peers
     election/        master election and handover, standby readiness and split-brain protection
+    relay/           relaying the requests of clients that cannot reach the master
     replication/     the seat table in etcd, its replicas, repair and migration
     monitoring/      alerts about missing servers, data loss, clock skew and rollbacks
     admin/           admin commands that span the three servers

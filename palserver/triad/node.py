@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from palclient.errors import ConfigError
+from palclient.licenses.overlapping_orders import find_signers
 from palserver import clock
 from palserver.config.files.loader import LoadedConfigFiles
 from palserver.config.host.machine import get_server_host
@@ -21,7 +22,8 @@ from palserver.model.alerts import ServerHealth
 from palserver.model.clock_trust import ClockOffsets
 from palserver.model.digests import digest_configuration, with_access_keys
 from palserver.model.matched_text import LOG_PEER_CONNECTED
-from palserver.model.requests import Checkout, ClientCall, Renew
+from palserver.model.problems import ApiResponse
+from palserver.model.requests import Checkout, ClientCall, Renew, Return, Status
 from palserver.model.seats import SeatRecord
 from palserver.node.master import ResponseFuture
 from palserver.node.node import LicenseServerNode
@@ -35,9 +37,12 @@ from palserver.triad.health_exchange import publish_local_health, read_peer_heal
 from palserver.triad.history.collector import HistoryCollector
 from palserver.triad.monitoring.alerts import describe_missing_server
 from palserver.triad.prefix import EtcdPrefixResolver
+from palserver.triad.relay.executor import RelayExecutor
+from palserver.triad.relay.forwarder import RequestForwarder
 from palserver.triad.replication.migration import migrate_to_triad, open_local_copy
 from palserver.triad.store import EtcdStore
 from palserver.wire.codec import Headers
+from palserver.wire.relay import RawRequest, parse_relay_header
 
 FINAL_BACKUP_TIMEOUT_S = 1.0
 """The timeout for the history backup at shutdown. It is short because it delays the handover."""
@@ -90,7 +95,7 @@ class TriadNode(LicenseServerNode):
     """A running triad server.
 
     Extends `LicenseServerNode` to share its configuration digests, clock and warnings with its
-    peers, and to back up its usage history to etcd.
+    peers, to relay requests, and to back up its usage history to etcd.
     """
 
     store: EtcdStore
@@ -120,6 +125,8 @@ class TriadNode(LicenseServerNode):
         self._history_backups = [*self.user_history.backups, *self.host_history.backups]
         self._last_seen_term = 0
         self._last_master_name = ""
+        self._forwarder = RequestForwarder(store)
+        self._relay_executor = RelayExecutor(self, store)
         store.on_change = self.on_cluster_change
         store.clock_exchange.local_offsets = self.clock_monitor.local
         # Let etcd outage messages include the alerts about the local etcd member.
@@ -142,6 +149,7 @@ class TriadNode(LicenseServerNode):
         store.prober.server_lines = dict(zip(local.servers, files.license.servers, strict=True))
         store.prober.features = files.features
         store.prober.has_tls = files.tls is not None
+        store.handover.is_enabled = not files.settings.no_step_aside
         self._update_server_info(local, files)
         store.request_poll()
         min_ttl_s = configuration.min_safe_ttl_s(files.license)
@@ -164,11 +172,15 @@ class TriadNode(LicenseServerNode):
         self.digests = digest_configuration(shared_config, files.options, legacy_pools)
         legacy_digests = with_access_keys(self.digests, files.access_keys)
         complete_digests = digest_configuration(shared_config, files.options)
+        publisher_keys = {key for _, key in find_signers(files.license) if key and files.signer}
         self.store.local = replace(
             info,
             digests=legacy_digests,
             served_digests=complete_digests,
             history=self.history.user_history.id,  # Lets usage reports detect a lost database.
+            can_relay=not files.settings.no_relay,
+            signing_license=files.signer.license_digest if files.signer else "",
+            publisher_keys=sorted(publisher_keys),
         )
 
     def handle_call(self, call: ClientCall) -> ResponseFuture:
@@ -176,9 +188,55 @@ class TriadNode(LicenseServerNode):
         # Only clients that are searching for the master send long polls.
         if call.park_s:
             self.store.on_master_search(call)
+        now = clock.elapsed_s()
         if isinstance(call.request, (Checkout, Renew)):
-            self.store.handover.record_request(self.config.ttl_s, clock.elapsed_s())
+            self.store.handover.record_request(self.config.ttl_s, now)
+        if isinstance(call.request, (Checkout, Renew, Return)):
+            self.store.relayed_clients.record_served(now)
         return super().handle_call(call)
+
+    def handle_long_poll(self, call: ClientCall, raw: RawRequest, /) -> ResponseFuture:
+        """Hold a long poll, and also relay it to the master if its client asks for that."""
+        header = None if self.master else parse_relay_header(raw.headers)
+        if header is None:
+            return self.handle_call(call)
+        # A client that lists one server does not wait for the master to be replaced. Hold its
+        # request only briefly, because a load balancer may send its retry to the master.
+        lists_master = call.after_term >= header.term
+        if not lists_master and self._forwarder.find_master(call.request, raw.headers, header.term):
+            park_s = min(call.park_s, self.store.lease_ttl_s)
+            call = replace(call, after_term=header.term, park_s=park_s)
+        future = self.handle_call(call)
+        if not future.done():
+            self._forwarder.add(call.request, raw, header, future, lists_master=lists_master)
+        return future
+
+    def offer_relay(
+        self, response: ApiResponse, call: ClientCall, headers: Headers, /
+    ) -> ApiResponse:
+        """Add to a redirect or status whether this server can relay requests."""
+        if response.status != 421 and not isinstance(call.request, Status):
+            return response
+        offer = self._forwarder.build_offer(call.request, headers, self.store.view().term)
+        return replace(response, body={**response.body, **offer})
+
+    def _resolve_long_poll(self, token: int, response: ApiResponse) -> None:
+        if relay := self._forwarder.relays.get(self._long_poll_futures[token]):
+            if not relay.lists_master:
+                response = self._master_hint().redirect_or_reject()
+            if relay.send_count:
+                response = replace(response, body={**response.body, "may_have_acted": True})
+        super()._resolve_long_poll(token, response)
+
+    def count_relays(self) -> tuple[int, int]:
+        """Count the machines now relayed to the master, and the requests relayed by this server."""
+        master = self.store.cluster.master_info
+        return master.relayed_count if master else 0, self._forwarder.relayed_count
+
+    def record_arrival(self, call: ClientCall) -> None:
+        """Record a direct request, so that a relayed copy is not mistaken for a network fault."""
+        if self._master and isinstance(call.request, (Checkout, Renew)):
+            self.store.relayed_clients.record_direct(call.request, clock.elapsed_s())
 
     def record_contact(self, call: ClientCall, headers: Headers) -> None:
         """Record that a client can reach this server, unless its access key is invalid."""
@@ -186,13 +244,22 @@ class TriadNode(LicenseServerNode):
             self.store.record_contact(call)
 
     def is_awaiting_contact(self) -> bool:
-        """Whether this server has stepped aside, and would return if a client connected to it."""
+        """Whether this server has stepped aside, and would recover if a client connected to it."""
         return self.store.handover.is_awaiting_contact(clock.elapsed_s())
 
     async def tick(self) -> None:
         """Do periodic maintenance, and report the clients that cannot reach the master."""
-        polls = () if self.suspension_reason else self._long_polls.requests.values()
-        self.store.report_stranded_clients(polls)
+        now = clock.elapsed_s()
+        polls = [
+            poll
+            for token, poll in self._long_polls.requests.items()
+            if self._forwarder.may_be_stranded(self._long_poll_futures[token], now)
+        ]
+        self.store.report_stranded_clients(polls, is_suspended=bool(self.suspension_reason))
+        ttl_s = max(self.config.ttl_s, self.adaptive_ttl.extended_ttl_s)
+        self.store.relayed_clients.review(ttl_s, now)
+        self.plaintext_clients.expire_relayed(ttl_s)
+        self._forwarder.throttle.prune(now)
         await super().tick()
 
     def held_checkouts(self) -> Iterable[SeatRecord]:

@@ -17,7 +17,7 @@ from palclient.errors import ConfigError
 from palserver import clock
 from palserver.model.alerts import Alert
 from palserver.model.long_poll import LongPollRequest
-from palserver.model.requests import ClientCall
+from palserver.model.requests import ClientCall, Request
 from palserver.model.roles import Role
 from palserver.model.seats import Record, SeatRecord
 from palserver.model.timing import LONG_AGO, NEVER
@@ -50,6 +50,8 @@ from palserver.triad.monitoring.clock_exchange import PeerClockExchange
 from palserver.triad.monitoring.rollback import SnapshotRollbackDetector
 from palserver.triad.monitoring.startup import StartupGracePeriod
 from palserver.triad.prefix import EtcdPrefixResolver
+from palserver.triad.relay.channel import RelayChannel
+from palserver.triad.relay.relayed_clients import RelayedClientTracker, relay_warnings
 from palserver.triad.replication.lineage import SeatTableLineage, WriteId
 from palserver.triad.replication.local_copy import LocalSeatTableCopy
 from palserver.triad.replication.replica import SeatTableReplica
@@ -99,6 +101,8 @@ class EtcdStore:
         self.session = EtcdSession(etcd)
         self.prober = MissingServerProber()
         self.handover = HandoverPolicy()
+        self.relay_channel = RelayChannel(etcd, self.session, lambda: self.cluster)
+        self.relayed_clients = RelayedClientTracker(clock.elapsed_s())
         self.clock_exchange = PeerClockExchange(etcd, self.session)
         self.prefix_finder: EtcdPrefixResolver | None = None
         self.server_names: dict[str, str] = {}
@@ -156,6 +160,7 @@ class EtcdStore:
         # Refresh the cached view now. If the first responses carried the term and cluster ID from
         # before the election, clients would lose their seats.
         self._view = self._build_view()
+        self.relayed_clients = RelayedClientTracker(clock.elapsed_s())
         term.table.set_features(features)
         return term
 
@@ -189,6 +194,15 @@ class EtcdStore:
         """Count the seats of a feature that are in use, according to the local replica."""
         return self._replica.cache.table.seats_in_use(feature) if self._replica.cache else 0
 
+    def holds_any(self, checkout_ids: Iterable[str]) -> bool:
+        """Whether any of these checkouts holds seats, according to the local replica."""
+        cache = self._replica.cache
+        return cache is not None and any(map(cache.table.first_seat, checkout_ids))
+
+    def identify(self, request: Request) -> str:
+        """Return the machine that sent a license request, or an empty string if it is unknown."""
+        return identify_client(request, self._replica.cache.table) if self._replica.cache else ""
+
     def on_master_search(self, call: ClientCall) -> None:
         """Check a request from a client that is searching for the master for signs of a rollback.
 
@@ -202,19 +216,23 @@ class EtcdStore:
 
     def record_contact(self, call: ClientCall) -> None:
         """Record a request as evidence that clients can reach this server."""
-        cache = self._replica.cache
-        if cache and (client := identify_client(call.request, cache.table)):
+        if client := self.identify(call.request):
             self.handover.record_contact(client, clock.elapsed_s())
+            self.relayed_clients.record_contact(client)
 
-    def report_stranded_clients(self, polls: Reversible[LongPollRequest]) -> None:
+    def report_stranded_clients(
+        self, polls: Reversible[LongPollRequest], *, is_suspended: bool
+    ) -> None:
         """Tell the master which waiting clients cannot reach it, if this server could take over."""
         cluster = self.cluster
         cache = self._replica.cache
         term = cluster.lineage.last_write.term
         clients = []
-        is_successor = cluster.other_candidate and cluster.other_candidate.server == cluster.master
-        if cache and is_successor and self._can_take_over and self._can_elect:
-            clients = find_stranded_clients(polls, cache.table, term, clock.elapsed_s())
+        peer = cluster.other_candidate
+        is_successor = peer and peer.server == cluster.master and not is_suspended
+        if cache and peer and is_successor and self._can_take_over and self._can_elect:
+            waiting = find_stranded_clients(polls, cache.table, term, clock.elapsed_s())
+            clients = sorted({*waiting, *peer.relayed_stranded})
         if self.handover.report_stranded(clients, term):
             self.request_poll()
 
@@ -239,6 +257,7 @@ class EtcdStore:
         watches = self._table_watch, self._cluster_watch
         for loop in (*watches, self._health_loop, self._probe_loop, self._local_member_loop):
             await loop.stop()
+        await self.relay_channel.close()
         await self.etcd.close()
         self._local_copy.close()
 
@@ -296,6 +315,7 @@ class EtcdStore:
         if self._session_params != (self.local.server, self.lease_ttl_s):
             self._elector.step_down()
             self._session_params = self.local.server, self.lease_ttl_s
+            await self.relay_channel.watch.stop()
             await session.revoke_lease()
         renew_at = session.renewed_at + self._poll_interval_s / 2
         if not session.lease_id or clock.elapsed_s() >= renew_at:
@@ -319,6 +339,7 @@ class EtcdStore:
             await self.session.revoke_lease()
             await self._cluster_watch.stop()
             await self._table_watch.stop()
+            await self.relay_channel.watch.stop()
             self.etcd.prefix = prefix
 
     async def _refresh_cluster_state(self) -> None:
@@ -356,6 +377,14 @@ class EtcdStore:
         has_table = self._replica.cache is not None and not lost_write
         # This server cannot run for master before its probes end, so a failback must wait too.
         has_probed = self.prober.has_probed and not self._was_quorum_lost
+        earliest_return_s = 0
+        if handover.stepped_aside_term:
+            # Convert it once, because every change to the record makes all servers poll.
+            delay_s = handover.earliest_return_at - clock.elapsed_s()
+            earliest_return_s = self.cluster.local.earliest_return_s or int(
+                clock.wall_s() + delay_s
+            )
+        is_master = self.is_master()
         return replace(
             cluster.local,
             is_ready=has_table and not handover.stepped_aside_term,
@@ -363,6 +392,9 @@ class EtcdStore:
             stranded_clients=handover.stranded_clients,
             stranded_term=handover.stranded_term,
             stepped_aside_term=handover.stepped_aside_term,
+            earliest_return_s=earliest_return_s,
+            relayed_count=self.relayed_clients.count if is_master else 0,
+            relayed_stranded=self.relayed_clients.stranded if is_master else [],
             # These two field names are fixed by the wire format.
             brings=lost_write,
             awaits=required_servers,
@@ -416,6 +448,8 @@ class EtcdStore:
         self._last_replicated_write = write_id
         if is_caught_up or has_advanced:
             self._last_progress_at = now
+        if has_endpoint_changed:
+            await self.relay_channel.watch.stop()
         if has_endpoint_changed or now > self._last_progress_at + self.etcd.timeout_s:
             self._last_progress_at = now
             await self._cluster_watch.stop()
@@ -426,6 +460,7 @@ class EtcdStore:
         """Start or restart the background tasks that this server currently needs."""
         await self._stop_stalled_watches()
         self._cluster_watch.ensure_running()
+        await self.relay_channel.after_poll()
         self._probe_loop.ensure_running()
         if self.local_member.url:
             self._local_member_loop.ensure_running()
@@ -539,7 +574,8 @@ class EtcdStore:
         """
         if not self.local_member.is_voting or self.cluster.is_master_member_down:
             return False
-        if self.cluster.local.stepped_aside_term:
+        is_aside = self.cluster.local.stepped_aside_term
+        if is_aside and not self.handover.has_recovered(clock.elapsed_s()):
             return False
         return self.cluster.role is Role.TERTIARY or self._can_take_over
 
@@ -590,6 +626,7 @@ class EtcdStore:
         texts = {
             "etcd": etcd_warnings,
             "triad": triad_warnings,
+            "relay": relay_warnings(cluster),
             "store": filter(None, [self._local_copy.write_error]),
         }
         return tuple(Alert(kind=kind, text=text) for kind in texts for text in texts[kind])

@@ -46,6 +46,7 @@ def create_app(
     routes = [Route("/healthz", health), Route("/metrics", metrics)]
     monitoring = Router(routes)
     license_api = LicenseApiEndpoint(node, scheduler)
+    node.admission = license_api
     monitoring_apps = {
         "/healthz": with_fair_scheduling(monitoring, Priority.STATUS, node, scheduler),
         "/metrics": with_fair_scheduling(monitoring, Priority.REPORT, node, scheduler),

@@ -16,7 +16,7 @@ from uvicorn.server import ServerState
 from palserver.model.timing import NEVER
 from palserver.node.node import LicenseServerNode
 from palserver.web.handshakes import TimedSSLObject
-from palserver.web.protocol import NEW_CONNECTION_KEY, encode_rejection
+from palserver.web.protocol import NEW_CONNECTION_KEY, TLS_KEY, encode_rejection
 from palserver.wire import codec
 
 MAX_HEADER_BYTES = 16 * 1024
@@ -170,6 +170,7 @@ class ClientConnection(HttpToolsProtocol):
         if not self._has_license_request and self.url.startswith(LICENSE_API_PATHS):
             self._has_license_request = True
             self.scope[NEW_CONNECTION_KEY] = True  # type: ignore[literal-required]
+        self.scope[TLS_KEY] = self.tls is not None  # type: ignore[literal-required]
         super().on_headers_complete()
         # If TLS is configured, track the clients that still use plain HTTP, to warn about them.
         if self._manager.node.files.tls and not self.tls and self.url.startswith(LICENSE_API_PATHS):

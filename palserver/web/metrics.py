@@ -56,6 +56,16 @@ class NodeMetricsCollector(Collector):
                 "When the TLS certificate expires.",
                 node.files.certificate_until_s,
             )
+        if counts_of_relays := node.count_relays():
+            machines, requests = counts_of_relays
+            yield GaugeMetricFamily(
+                "palserver_relayed_clients",
+                "Machines that a standby relays to the master.",
+                machines,
+            )
+            yield CounterMetricFamily(
+                "palserver_relayed_requests", "Requests that this server has relayed.", requests
+            )
         yield GaugeMetricFamily("palserver_warnings", "Active warnings.", len(node.alerts()))
         yield GaugeMetricFamily("palserver_master", "1 on the master.", int(bool(node.master)))
         role_labels = {"role": node.files.role.value, "state": node.state()}

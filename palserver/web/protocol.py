@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from time import perf_counter
 from urllib.parse import unquote
 
@@ -13,12 +13,14 @@ from starlette.types import Receive, Scope, Send
 from palserver.licensing.tracking.queue import QUEUED_PREFIX
 from palserver.model.problems import ApiResponse, problem_response
 from palserver.model.requests import Checkout, ClientCall, Renew, Return, Status, Usage
+from palserver.node.admission import AdmissionControl
 from palserver.node.master import ResponseFuture
 from palserver.node.node import LicenseServerNode
 from palserver.web.body_io import read_body, send_response
 from palserver.web.fair_queue import Priority
 from palserver.web.scheduler import SLOW_REQUEST_S, RequestScheduler
 from palserver.wire import codec
+from palserver.wire.relay import RawRequest
 
 OVERLOADED = problem_response(
     "overloaded",
@@ -29,6 +31,9 @@ OVERLOADED = problem_response(
 REPEAT_RENEWAL_WINDOW_S = 1.0
 """A lease renewed this recently is not at risk, so renewing it again gets a lower priority."""
 
+RELAY_CODEC_COST_S = 0.0001
+"""The estimated cost of decoding a relayed request and encoding its response."""
+
 NEW_CONNECTION_KEY = "is_new_connection"
 """Marks the ASGI scope of a connection's first license request.
 
@@ -36,8 +41,11 @@ Later requests do not show that clients can connect, since an established connec
 firewall rule or an expired certificate.
 """
 
+TLS_KEY = "uses_tls"
+"""Whether the connection itself is encrypted. A trusted proxy can change the scope's scheme."""
 
-class LicenseApiEndpoint:
+
+class LicenseApiEndpoint(AdmissionControl):
     """The license API's ASGI endpoint. The codec does the routing, so 404 and 405 are JSON too."""
 
     def __init__(self, node: LicenseServerNode, scheduler: RequestScheduler) -> None:
@@ -46,7 +54,7 @@ class LicenseApiEndpoint:
         self._recently_renewed: set[str] = set()
         self._window_started_at = 0.0
 
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:  # noqa: C901 - a hot path
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:  # noqa: C901, PLR0912, PLR0915 - a hot path
         """Handle a request, and charge its processing time, excluding waits, to the client."""
         node = self._node
         method = scope["method"]
@@ -66,6 +74,7 @@ class LicenseApiEndpoint:
                 method=method, path=path, headers=headers, body=body, address=address
             )
             priority = self._prioritize(call, started_at)
+            node.record_arrival(call)
             # A handover during a reconnect storm would make every client reconnect again.
             has_backlog = started_at < self._scheduler.handshake_backlog_until
             if NEW_CONNECTION_KEY in scope or has_backlog:
@@ -85,14 +94,18 @@ class LicenseApiEndpoint:
         elif rejection := node.reject_if_unauthorized(call, headers) if is_admitted else OVERLOADED:
             response = encode_outcome(node, rejection)
         else:
-            future = node.handle_call(call)
+            if call.park_s:
+                raw = RawRequest(method, path, headers, body, address, scope.get(TLS_KEY, False))
+                future = node.handle_long_poll(call, raw)
+            else:
+                future = node.handle_call(call)
             if not future.done():
                 cost_s += perf_counter() - started_at
                 await (future if node.master else _wait_unless_disconnected(future, receive))
                 if future.cancelled():
                     return
                 started_at = perf_counter()
-            response = encode_outcome(node, future.result())
+            response = encode_outcome(node, node.offer_relay(future.result(), call, headers))
         if not is_admitted or started_at > queued_at + SLOW_REQUEST_S:
             self._record_delayed_request(call, headers)
         if node.guard.signer:
@@ -100,6 +113,24 @@ class LicenseApiEndpoint:
         if is_admitted:
             bucket.record_cost(cost_s + perf_counter() - started_at)
         await send_response(send, response)
+
+    @property
+    def is_congested(self) -> bool:
+        """See `AdmissionControl`."""
+        return perf_counter() < self._scheduler.congested_until or self._node.is_store_lagging()
+
+    async def run_admitted(
+        self, call: ClientCall, address: str, handle: Callable[[], ResponseFuture], /
+    ) -> ApiResponse:
+        """Schedule a relayed request in the same queue as its client's direct requests."""
+        priority = self._prioritize(call, perf_counter())
+        bucket = self._scheduler.fair_queue.get_bucket(priority, address)
+        if not await self._scheduler.wait_for_admission(bucket):
+            return OVERLOADED
+        started_at = perf_counter()
+        future = handle()
+        bucket.record_cost(perf_counter() - started_at + RELAY_CODEC_COST_S)
+        return await future
 
     def _record_delayed_request(
         self, call: ClientCall | codec.Reply, headers: codec.Headers

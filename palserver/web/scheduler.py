@@ -25,6 +25,9 @@ ITERATIONS_PER_HANDSHAKE = 16
 SLOW_REQUEST_S = 1.0
 """After this long, a standby reports the waiting client as unable to reach the master."""
 
+CONGESTED_HANDSHAKE_S = 0.1
+"""Once handshakes wait this long, some clients may be relayed before their turn comes."""
+
 BACKLOG_WINDOW_S = 5.0
 """How long a slow handshake indicates a backlog. Its client retries within this time."""
 
@@ -46,6 +49,7 @@ class RequestScheduler:
         rejected_count: The number of requests rejected since startup.
         handshake_backlog_until: The `perf_counter` time until which clients may fail to connect
             only because too many TLS handshakes are queued.
+        congested_until: Likewise, but for clients that ask for a relay, which give up sooner.
     """
 
     def __init__(self, is_store_lagging: Callable[[], bool], write_cost_s: float) -> None:
@@ -54,6 +58,7 @@ class RequestScheduler:
         self.fair_queue: FairQueue[Admission] = FairQueue(_resolve, write_cost_s, _is_stale)
         self.rejected_count = 0
         self.handshake_backlog_until = LONG_AGO
+        self.congested_until = LONG_AGO
         self._next_slice: asyncio.Handle | None = None
         self._next_slice_at = NEVER
         self._iterations_to_skip = 0
@@ -79,6 +84,8 @@ class RequestScheduler:
         is_admitted = self.fair_queue.try_admit(bucket, now)
         if not is_admitted:
             is_admitted = await self._enqueue(bucket, now, is_stale)
+            if perf_counter() > now + CONGESTED_HANDSHAKE_S:
+                self.congested_until = perf_counter() + BACKLOG_WINDOW_S
             if perf_counter() > now + SLOW_REQUEST_S:
                 self.handshake_backlog_until = perf_counter() + BACKLOG_WINDOW_S
         if is_admitted:

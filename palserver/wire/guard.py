@@ -53,8 +53,7 @@ class RequestAuthorizer:
         """
         if not self.access_keys or not isinstance(request, Checkout | Usage):
             return True
-        scheme, _, key = dict(headers).get(b"authorization", b"").partition(b" ")
-        return scheme.lower() == b"bearer" and hash_access_key(key.strip()) in self.access_keys
+        return read_access_key_hash(headers) in self.access_keys
 
     def check_host_and_origin(self, headers: Headers) -> None:
         """Raise Refused for DNS rebinding and cross-origin requests from a browser."""
@@ -83,9 +82,14 @@ def hash_access_key(key: bytes) -> bytes:
     return sha256(key).digest()
 
 
-def unauthorized_response(headers: Headers, *, is_master: bool) -> ApiResponse:
+def read_access_key_hash(headers: Headers) -> bytes:
+    """Return the hash of a request's access key, or no bytes if it has none."""
+    scheme, _, key = dict(headers).get(b"authorization", b"").partition(b" ")
+    return hash_access_key(key.strip()) if scheme.lower() == b"bearer" else b""
+
+
+def unauthorized_response(*, has_key: bool, is_master: bool) -> ApiResponse:
     """Build the 401 response for a missing or invalid access key."""
-    has_key = b"authorization" in dict(headers)
     detail = "The access key is not valid." if has_key else "The server needs an access key."
     # A 0.2.0 client assumes that any denial comes from the master. If two servers denied it in the
     # same term, it would trust neither and lose its seats, so a standby reports term 0.
@@ -139,6 +143,11 @@ class ResponseSigner:
             "_license_suffix": f',"license":{to_json(self.license_text)}}}',
         }.items():
             object.__setattr__(self, name, text.encode("ascii"))
+
+    @property
+    def license_digest(self) -> str:
+        """The digest by which signatures refer to the license."""
+        return self._license_digest.decode("ascii")
 
     def sign(self, request: tuple[str, str, bytes], headers: Headers, response: Reply) -> Reply:
         """Sign a response so that the client can verify that it comes from the licensed server.

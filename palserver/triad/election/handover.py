@@ -4,8 +4,9 @@ etcd cannot tell that the master's license port is blocked or its certificate ha
 between the servers cannot either: some sites close that port between them, and a server does not
 know which certificates clients trust. So the clients are the observers:
 
-1. A client that cannot reach the master long-polls the standby. The standby lists such *stranded*
-   clients in its etcd record (`stranded_clients`).
+1. A client that cannot reach the master long-polls the standby. Unless a relay serves it, the
+   standby lists it as *stranded* in its etcd record (`stranded_clients`). So it does with relayed
+   clients if there are many (`relay.relayed_clients`).
 2. If no other client is connecting to the master either, the master *steps aside*. It releases the
    master key as in a failback, and reports that it is not ready.
 3. It remains a candidate, but gives the other one a head start in elections.
@@ -20,6 +21,7 @@ import logging
 from collections.abc import Iterator, Sequence
 
 from palserver.model.alerts import abbreviate_names
+from palserver.model.problems import format_utc_seconds
 from palserver.model.roles import Role
 from palserver.model.timing import HOUR_S, LONG_AGO, NEVER
 from palserver.triad.election.roster import ClusterState
@@ -44,6 +46,8 @@ FLAPPING_WINDOW_S = 600.0
 IDLE_TTL_FRACTION = 0.4
 """Clients renew after a third of the TTL, so a master without requests for longer serves nobody."""
 
+IGNORED_LOG_INTERVAL_S = 60.0
+
 log = logging.getLogger("palserver")
 
 
@@ -51,12 +55,14 @@ class HandoverPolicy:
     """Tracks whether clients can reach this server. Times are `clock.elapsed_s` values.
 
     Attributes:
+        is_enabled: False with ``--no-step-aside``.
         stepped_aside_term: The term in which this server stepped aside, or 0 once it has returned.
         stranded_clients: The clients that wait here because they cannot reach the master.
         stranded_term: That master's term.
     """
 
     def __init__(self) -> None:
+        self.is_enabled = True
         self.stepped_aside_term = 0
         self.stranded_clients: list[str] = []
         self.stranded_term = 0
@@ -77,6 +83,13 @@ class HandoverPolicy:
         self._undone_at = LONG_AGO
         self._pinned_until = LONG_AGO
         self._in_use_until = LONG_AGO
+        self._ignored_since = NEVER
+        self._ignored_logged_at = LONG_AGO
+
+    @property
+    def earliest_return_at(self) -> float:
+        """The earliest time of a failback after this server has stepped aside."""
+        return self._stepped_aside_at + self._return_delay_s
 
     def record_request(self, ttl_s: float, now: float) -> None:
         """Record a checkout or renewal on any connection."""
@@ -98,9 +111,14 @@ class HandoverPolicy:
         return previous != (self.stranded_clients, self.stranded_term)
 
     def is_awaiting_contact(self, now: float) -> bool:
-        """Whether this server has stepped aside, and would return if a client connected to it."""
-        is_due = now >= self._stepped_aside_at + self._return_delay_s
-        return bool(self.stepped_aside_term) and is_due
+        """Whether this server has stepped aside, and would recover if a client connected to it."""
+        is_due = now >= self._stepped_aside_at + MIN_RETURN_DELAY_S
+        return bool(self.stepped_aside_term) and is_due and not self.has_recovered(now)
+
+    def has_recovered(self, now: float) -> bool:
+        """Whether this server is a healthy standby again, even if its failback is still delayed."""
+        is_due = now >= self._stepped_aside_at + MIN_RETURN_DELAY_S
+        return is_due and self._reachable_at > self._stepped_aside_at
 
     def update(
         self, cluster: ClusterState, now: float, *, is_master: bool, can_elect: bool
@@ -121,6 +139,7 @@ class HandoverPolicy:
             self._consider_stepping_aside(peer.stranded_clients, now)
         else:
             self._reported_since = NEVER
+            self._ignored_since = NEVER
 
     def _begin_term(self, term: int, now: float) -> None:
         self._master_term = term
@@ -139,11 +158,29 @@ class HandoverPolicy:
         if is_confirmed and is_quiet:
             log.info("Stepping aside, because %s cannot connect.", abbreviate_names(clients))
             self._step_aside(reported, now)
+        elif not clients or not is_quiet:
+            self._log_ignored(reported, now, is_quiet=is_quiet)
+
+    def _log_ignored(self, clients: Sequence[str], now: float, *, is_quiet: bool) -> None:
+        """Log why this master keeps its role, once a report would otherwise have moved it."""
+        self._ignored_since = min(self._ignored_since, now)
+        due_at = self._ignored_since + (CONFIRMATION_S if is_quiet else QUIET_PERIOD_S)
+        if now < max(due_at, self._ignored_logged_at + IGNORED_LOG_INTERVAL_S):
+            return
+        self._ignored_logged_at = now
+        if not self.is_enabled:
+            reason = "no-step-aside is set"
+        elif is_quiet:
+            reason = "a recent handover was undone"
+        else:
+            reason = "other clients can connect"
+        names = abbreviate_names(clients)
+        log.warning("Ignoring that %s cannot connect, because %s.", names, reason)
 
     def _is_ignored(self, client: str, now: float) -> bool:
         """Whether stepping aside for ``client`` would probably strand this master's users again."""
         ignored_until = max(self._pinned_until, self._ignored_until.get(client, LONG_AGO))
-        return now < min(ignored_until, self._in_use_until)
+        return not self.is_enabled or now < min(ignored_until, self._in_use_until)
 
     def _step_aside(self, clients: Sequence[str], now: float) -> None:
         if now > self._returned_at + MAX_BACKOFF_S:
@@ -159,7 +196,7 @@ class HandoverPolicy:
     def _may_return(self, cluster: ClusterState, now: float) -> bool:
         """Whether to report being ready again. If that causes a failback, it needs evidence."""
         if _would_fail_back(cluster, cluster.local.server):
-            return self.is_awaiting_contact(now) and self._reachable_at > self._stepped_aside_at
+            return now >= self.earliest_return_at and self.has_recovered(now)
         return now >= self._stepped_aside_at + MIN_RETURN_DELAY_S
 
     def _return(self, now: float) -> None:
@@ -201,9 +238,13 @@ def handover_warnings(cluster: ClusterState) -> Iterator[str]:
             continue
         outlook = "It becomes a standby again after a minute."
         if _would_fail_back(cluster, info.server):
+            delay = "after at least a minute"  # Release 0.9.0 does not publish the time.
+            if info.earliest_return_s:
+                time = format_utc_seconds(info.earliest_return_s).replace("T", " ")
+                delay = f"at {time} UTC at the earliest"
             outlook = (
-                "It takes over again once an application has connected to it and a minute has"
-                " passed (longer if this keeps happening), or when it is restarted."
+                f"It takes over again {delay}, once an application has connected to it, or when it"
+                " is restarted."
             )
         yield (
             f"{info.name} stepped aside as master because clients could not reach it. Check its"

@@ -43,6 +43,13 @@ class PublishedServerInfo:
         stranded_term: That master's term, or 0 if no clients are stranded.
         stepped_aside_term: The term in which it stepped aside because clients could not reach it,
             or 0 once it has returned.
+        earliest_return_s: While it is aside, the Unix time before which it does not fail back.
+        can_relay: Whether it relays requests, and accepts relayed ones.
+        signing_license: The digest of the license with which it signs responses, or empty. Unlike
+            ``digests``, this covers signatures, server keys and BORROW.
+        publisher_keys: The keys that signed that license.
+        relayed_count: On the master, how many machines are being relayed to it.
+        relayed_stranded: On the master, the relayed machines that count as stranded.
     """
 
     server: str
@@ -60,6 +67,12 @@ class PublishedServerInfo:
     stranded_clients: list[str] = field(default_factory=list)
     stranded_term: int = 0
     stepped_aside_term: int = 0
+    earliest_return_s: int = 0
+    can_relay: bool = False
+    signing_license: str = ""
+    publisher_keys: list[str] = field(default_factory=list)
+    relayed_count: int = 0
+    relayed_stranded: list[str] = field(default_factory=list)
 
     @property
     def has_lost_write(self) -> bool:
@@ -109,6 +122,12 @@ class ClusterState:
         """
         listed = [info for info in self.other_servers.values() if info.server in self.local.servers]
         return [info for info in listed if self.local.server in info.servers]
+
+    @property
+    def master_info(self) -> PublishedServerInfo | None:
+        """The master's record, if it is this server or a peer."""
+        servers = self.local, *self.peers
+        return next((info for info in servers if info.server == self.master), None)
 
     @property
     def missing_servers(self) -> list[str]:

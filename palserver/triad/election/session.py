@@ -45,6 +45,11 @@ LATE_RENEWAL_KEY = LIVE_PREFIX + "revived"
 """Written by a master that renews its lease in the final second; see `MasterLeaseExpiry`."""
 
 
+def get_inbox_prefix(server: str) -> str:
+    """Return the prefix under which a server receives relayed requests and responses."""
+    return f"relay/{server}/"
+
+
 class MasterLeaseExpiry(NamedTuple):
     """A standby's observation that the master's etcd lease had less than a second left.
 
@@ -100,6 +105,7 @@ class EtcdSession:
         # The result of the last read from etcd.
         self.entries: Mapping[str, KeyValue] = {}
         self.revision = 0
+        self.inbox_revision = 0  # Of the last batch relayed to this server.
         self.etcd_cluster_id = ""
         self._raft_term = 0
         # Used to decide when it is safe to take over from the previous master.
@@ -158,8 +164,14 @@ class EtcdSession:
     async def read_cluster_state(self, local: PublishedServerInfo) -> ClusterState:
         """Fetch the running servers, the master and the table metadata in one linearizable read."""
         etcd = self._etcd
-        response = await etcd.read(*map(etcd.key_range, (LIVE_PREFIX, LAST_WRITE_KEY, META_KEY)))
+        inbox = get_inbox_prefix(local.server)
+        response = await etcd.read(
+            *map(etcd.key_range, (LIVE_PREFIX, LAST_WRITE_KEY, META_KEY)),
+            etcd.key_range(inbox) | {"keys_only": True},
+        )
         entries = etcd.parse_entries(response)
+        batches = [entry for key, entry in entries.items() if key.startswith(inbox)]
+        self.inbox_revision = max((entry.mod_revision for entry in batches), default=0)
         self.revision = get_revision(response)
         self.etcd_cluster_id = get_cluster_id(response)
         # Lease renewals bypass Raft, so a deposed etcd leader can still acknowledge them. Trust the

@@ -130,7 +130,16 @@ def test_init_writes_template_with_every_setting(settings_path):
     # These fields are internal, and cannot be set in the file.
     keys -= {"config", "more-licenses", "overridden", "origin"}
     assert keys == settings_file.get_actions_by_key(run.build_parser()).keys()
-    assert all(f"\n#{key} = " in settings_path.read_text() for key in keys - {"license"})
+    template = settings_path.read_text()
+    # Older releases reject these two.
+    assert {key for key in keys if f"{key} = " not in template} == {"no-relay", "no-step-aside"}
+
+
+def test_newer_key_in_section_of_another_program_is_still_ignored(settings_path):
+    settings_path.write_text("[mail]\nno_relay = yes\n[palserver]\nlicense = .\nno-step-aside\n")
+    settings = settings_from_flags("--config", settings_path)
+    assert not settings.no_relay
+    assert settings.no_step_aside
 
 
 def test_second_init_keeps_edited_settings_file(settings_path):

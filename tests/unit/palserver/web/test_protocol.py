@@ -18,7 +18,7 @@ async def checkout_on_existing_connection(request_scheduler, *, is_master=True):
     node = Mock(master=Mock() if is_master else None, guard=Mock(signer=None))
     node.common_response_fields.return_value = {}
     node.reject_if_unauthorized.return_value = None
-    node.handle_call.return_value.result.return_value = ApiResponse(status=201, body={})
+    node.offer_relay.return_value = ApiResponse(status=201, body={})
     endpoint = protocol.LicenseApiEndpoint(node, request_scheduler)
     scope = {
         "method": "PUT",

@@ -1,0 +1,239 @@
+"""The standby's side of a relay: send long polls to the master, and pass on its responses."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from dataclasses import dataclass, field
+
+from palserver import clock
+from palserver.licensing.tracking.queue import QUEUED_PREFIX
+from palserver.model.problems import ApiResponse
+from palserver.model.requests import Checkout, Renew, Request, Return, Usage
+from palserver.model.timing import LONG_AGO
+from palserver.node.master import ResponseFuture
+from palserver.triad.election.roster import PublishedServerInfo
+from palserver.triad.relay.channel import BATCH_OVERHEAD_BYTES
+from palserver.triad.relay.messages import (
+    RelayedRequest,
+    RelayedResponse,
+    encode_message,
+    prove_access_key,
+)
+from palserver.triad.relay.throttle import REPORT_SLOTS, RelayThrottle
+from palserver.triad.store import EtcdStore
+from palserver.wire.codec import Headers
+from palserver.wire.guard import read_access_key_hash
+from palserver.wire.relay import RawRequest, RelayHeader
+
+LATE_AFTER_S = 1.0
+"""A client is not reported as stranded until its relay has taken this long."""
+
+THROTTLE_RETRY_S = 0.05
+
+_IDENTITY_FIELDS = frozenset({"node", "role", "cluster", "license"})
+
+
+def may_sign_for(
+    local: PublishedServerInfo, master: PublishedServerInfo, request: Request, headers: Headers
+) -> bool:
+    """Whether this server's signature vouches for no more than the master's own would.
+
+    Otherwise, one genuine server would make clients accept a master with an edited license. Grants
+    need the same license, and a status request asks whether grants can be relayed. Other requests
+    only need the same publisher, so that installing a new license costs no lease.
+    """
+    if local.signing_license == master.signing_license:
+        return True
+    if not isinstance(request, Renew | Return | Usage):
+        return False
+    would_sign = bool(local.signing_license) and b"nonce" in dict(headers)
+    return not would_sign or not set(local.publisher_keys).isdisjoint(master.publisher_keys)
+
+
+@dataclass(eq=False, slots=True, kw_only=True)
+class PendingRelay:
+    """A long poll whose client has asked for a relay.
+
+    Attributes:
+        lists_master: See `RelayedRequest`.
+        signing_license: This server's when the request arrived. The master compares it.
+        late_at: From when the client may be reported as stranded.
+        slots: How many of the throttle's slots it holds.
+        timer: Queues the request, first after the client's delay and then if no response arrives.
+    """
+
+    request: Request
+    raw: RawRequest
+    future: ResponseFuture
+    term: int
+    lists_master: bool
+    signing_license: str
+    received_at: float
+    late_at: float = LONG_AGO
+    id: str = field(default_factory=lambda: secrets.token_hex(8))
+    send_count: int = 0
+    slots: int = 0
+    timer: asyncio.Handle | None = None
+
+
+class RequestForwarder:
+    """Relays a standby's long polls until the master responds or they end for another reason.
+
+    Attributes:
+        relays: The unfinished relays, by the future of their long poll.
+        relayed_count: The number of responses passed on since startup.
+    """
+
+    def __init__(self, store: EtcdStore) -> None:
+        self._store = store
+        self.throttle: RelayThrottle[PendingRelay] = RelayThrottle()
+        self.relays: dict[ResponseFuture, PendingRelay] = {}
+        self.relayed_count = 0
+        self._sent: dict[str, PendingRelay] = {}
+        self._throttle_timer: asyncio.Handle | None = None
+        store.relay_channel.on_response = self._on_response
+        store.relay_channel.on_batch = self._on_batch
+
+    def find_master(
+        self, request: Request, headers: Headers, term: int
+    ) -> PublishedServerInfo | None:
+        """Return the master of ``term`` if this server can relay the request to it."""
+        store = self._store
+        view = store.view()
+        if not (store.local.can_relay and view.master and view.term == term):
+            return None
+        master = store.cluster.master_info
+        if master is None or master is store.cluster.local:
+            return None
+        if not master.can_relay or store.etcd_health.is_full:
+            return None
+        return master if may_sign_for(store.local, master, request, headers) else None
+
+    def build_offer(self, request: Request, headers: Headers, term: int) -> dict[str, object]:
+        """Return the response field that names the master, if the request can be relayed to it."""
+        master = self.find_master(request, headers, term)
+        role = master and self._store.cluster.get_role(master.server)
+        return {"relays_to": {"node": master.name, "role": role.value}} if master and role else {}
+
+    def add(
+        self,
+        request: Request,
+        raw: RawRequest,
+        header: RelayHeader,
+        future: ResponseFuture,
+        *,
+        lists_master: bool,
+    ) -> None:
+        """Relay a long poll after the client's delay, and resolve ``future`` with the response."""
+        relay = PendingRelay(
+            request=request,
+            raw=raw,
+            future=future,
+            term=header.term,
+            lists_master=lists_master,
+            signing_license=self._store.local.signing_license,
+            received_at=clock.elapsed_s(),
+        )
+        if self.find_master(request, raw.headers, header.term):
+            relay.late_at = relay.received_at + header.delay_s + LATE_AFTER_S
+        self.relays[future] = relay
+        relay.timer = future.get_loop().call_later(header.delay_s, self._enqueue, relay)
+        future.add_done_callback(self._on_long_poll_done)
+
+    def may_be_stranded(self, future: ResponseFuture, now: float) -> bool:
+        """Whether a long poll may be reported to the master, because no relay is serving it."""
+        relay = self.relays.get(future)
+        return relay is None or (relay.lists_master and now >= relay.late_at)
+
+    def _enqueue(self, relay: PendingRelay) -> None:
+        self._release(relay)
+        if not relay.future.done():
+            self.throttle.enqueue(relay, relay.raw.address, is_held=self._is_held(relay.request))
+        self._send_admitted()
+
+    def _is_held(self, request: Request) -> bool:
+        """Whether dropping a request would lose or leak a seat, or a place in the queue."""
+        if isinstance(request, Checkout):
+            return self._store.holds_any((request.id, QUEUED_PREFIX + request.id))
+        return isinstance(request, Renew | Return) and self._store.holds_any(request.ids)
+
+    def _send_admitted(self) -> None:
+        loop = asyncio.get_running_loop()
+        now = clock.elapsed_s()
+        for relay in self.throttle.pop_admitted(now):
+            relay.timer = loop.call_later(self._store.lease_ttl_s / 2, self._enqueue, relay)
+            master = self.find_master(relay.request, relay.raw.headers, relay.term)
+            if master and not relay.future.done():
+                self._send(relay, master, now)
+        if self.throttle.has_waiting and self._throttle_timer is None:
+            self._throttle_timer = loop.call_later(THROTTLE_RETRY_S, self._retry_throttled)
+
+    def _retry_throttled(self) -> None:
+        self._throttle_timer = None
+        self._send_admitted()
+
+    def _send(self, relay: PendingRelay, master: PublishedServerInfo, now: float) -> None:
+        request = relay.request
+        raw = relay.raw
+        key_hash = isinstance(request, Checkout | Usage) and read_access_key_hash(raw.headers)
+        message = encode_message(
+            RelayedRequest(
+                id=relay.id,
+                method=raw.method,
+                path=raw.path,
+                body=raw.body.decode("latin-1"),
+                address=raw.address,
+                waited_s=int((now - relay.received_at) * 10) / 10,
+                uses_tls=raw.uses_tls,
+                lists_master=relay.lists_master,
+                key_proof=prove_access_key(key_hash, relay.id) if key_hash else "",
+                signing_license=relay.signing_license if isinstance(request, Checkout) else "",
+            )
+        )
+        relay.send_count += 1
+        relay.slots = REPORT_SLOTS if isinstance(request, Usage) else 1
+        self._sent[relay.id] = relay
+        self.throttle.charge(raw.address, now, size_bytes=len(message), slots=relay.slots)
+        self._store.relay_channel.send(master.server, message)
+
+    def _on_batch(self) -> None:
+        if not self._store.is_master():
+            self.throttle.total.charge(clock.elapsed_s(), BATCH_OVERHEAD_BYTES)
+
+    def _on_response(self, response: RelayedResponse, size_bytes: int) -> None:
+        relay = self._sent.get(response.id)
+        if relay is None:
+            self.throttle.total.charge(clock.elapsed_s(), size_bytes)
+            return
+        self.throttle.charge(relay.raw.address, clock.elapsed_s(), size_bytes=size_bytes)
+        # A reread may have changed either license since the request was sent.
+        offer = self.build_offer(relay.request, relay.raw.headers, relay.term)
+        is_same_license = relay.signing_license == self._store.local.signing_license
+        may_sign = offer and (is_same_license or not isinstance(relay.request, Checkout))
+        if may_sign and not relay.future.done():
+            body = {k: v for k, v in dict(response.body).items() if k not in _IDENTITY_FIELDS}
+            body |= offer | {"relayed": True, "term": relay.term}
+            if relay.send_count > 1 and response.status >= 400:
+                body["may_have_acted"] = True  # Another copy may still be granted.
+            self.relayed_count += 1
+            relay.future.set_result(ApiResponse(status=response.status, body=body))
+        self._release(relay)
+        self._send_admitted()
+
+    def _on_long_poll_done(self, future: ResponseFuture) -> None:
+        relay = self.relays.pop(future)
+        self.throttle.discard(relay, relay.raw.address)
+        # A request in flight keeps its slots, or a client could evade the limits by disconnecting.
+        if not relay.slots:
+            self._release(relay)
+
+    def _release(self, relay: PendingRelay) -> None:
+        """Return a relay's slots, and forget it if its long poll has ended."""
+        if relay.slots:
+            self.throttle.charge(relay.raw.address, clock.elapsed_s(), slots=-relay.slots)
+            relay.slots = 0
+        if relay.future.done() and relay.timer:
+            self._sent.pop(relay.id, None)
+            relay.timer.cancel()
+            relay.timer = None
