@@ -228,7 +228,10 @@ class NodeStatus(Value):
 
 
 class TriadStatus(Value):
-    """The state of all nodes, in the order of SERVERNAME, and which of them is master."""
+    """The state of all nodes, in the order of SERVERNAME, and which of them is master.
+
+    If this computer only reaches the master through a relay, ``master`` is the standby that relays.
+    """
 
     nodes: tuple[NodeStatus, ...]
     master: NodeStatus | None

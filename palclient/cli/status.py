@@ -14,6 +14,7 @@ from palclient.cli.config import encode_overriding_settings, print_overriding_se
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_json, print_message, print_result, print_table, redraw_screen
 from palclient.client.client import Client
+from palclient.core.relay_probe import RELAY_ADVICE, describe_relay
 from palclient.core.servername_check import (
     ServerNameFinding,
     check_servername,
@@ -198,6 +199,8 @@ def _read_saved_report(options: argparse.Namespace) -> StatusReport:
 
 
 def _print_warnings(triad: TriadStatus) -> None:
+    if relay := describe_relay(triad):
+        print_message(f"warning: {hide_secrets(relay)}. {RELAY_ADVICE}")
     warnings = [(node.endpoint, text) for node in triad.nodes for _, text in node.warnings]
     for line in group_by_message(warnings):
         print_message(f"warning: {line}")
@@ -334,7 +337,9 @@ def _make_seat_row(seat: SeatHolder, state: str) -> tuple[object, ...]:
 
 def _as_json(report: StatusReport) -> dict[str, object]:
     """Convert the report to the ``--json`` document."""
+    standby = report.triad.master if describe_relay(report.triad) else None
     return {
+        **({"relayed_by": hide_secrets(str(standby.endpoint))} if standby else {}),
         "source": report.source,
         "nodes": [_encode_node(node) for node in report.triad.nodes],
         "findings": [

@@ -47,12 +47,13 @@ def require_triad(
     """
     with Client(servername, proxy=find_proxy(paths)) as client:
         proxy_hint = client.config.proxy.hint
-        nodes = client.status(timeout=timeout_s).nodes
+        status = client.status(timeout=timeout_s)
+    nodes = status.nodes
     states = "".join(
         f"\n    {node.endpoint!s:<28} {node.state}{_format_detail(node)}" for node in nodes
     )
-    # TriadStatus.master is unsuitable here: it is None if two servers claim the same term.
-    has_master = any(node.is_serving for node in nodes)
+    # TriadStatus.master is not enough here: it is None if two servers claim the same term.
+    has_master = status.master is not None or any(node.is_serving for node in nodes)
     if not any(node.reachable for node in nodes):
         message = f"{servername}: none of these servers responded.{states}"
         raise NoServerReachable(message, advice=f"{_ADVICE} {_TLS_ADVICE} {proxy_hint}".rstrip())

@@ -112,7 +112,8 @@ class BaseLease:
     def master(self) -> Endpoint | None:
         """The last known master, as written in SERVERNAME, or None."""
         topology = self._session.tracker.topology
-        return None if topology.master is None else topology.nodes[topology.master].endpoint
+        master = topology.presumed_master
+        return None if master is None else topology.nodes[master].endpoint
 
     @property
     def term(self) -> int:

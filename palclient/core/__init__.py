@@ -23,7 +23,8 @@ Module map:
     policies          source_policy (license file, server, borrowed seat or trial), redirect_policy
     finding a master  dispatch (the fast path), server_selection (the search), attempt_schedule,
                       long_poll, retry, attempt_log, topology, rollback, batch_size,
-                      address_search, servername_check, routing (their context and results)
+                      address_search, relay, relay_probe, servername_check,
+                      routing (their context and results)
     wire format       protocol, json_fields, borrowing, signatures, status_request, gateways
     stored formats    seat_files
     errors            error_messages

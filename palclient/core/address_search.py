@@ -2,7 +2,8 @@
 
 One DNS name may stand for a whole triad. At first, the transport chooses the address. If a standby
 responds there, or the connection fails after it was established, each address becomes a node of the
-search, and the rules of ``server_selection.py`` apply. Later requests go to the master first.
+search, and the rules of ``server_selection.py`` apply. Later requests go first to the address
+that served the last one.
 
 A server often has both an IPv4 and an IPv6 address, and the options file may admit a client over
 only one of them. The search therefore stays within one address family where it can.
@@ -68,6 +69,8 @@ class AddressSearch(MasterSearch):
         self._ignored_nodes: set[int] = set()
         self._stalled_nodes: set[int] = set()  # Those whose last request timed out.
         self._add_nodes(other_addresses)
+        if self.relay.known and self.relay.first_choice is not None:
+            self._roles[0] = self.relay.known.sender.role
 
     @property
     def _has_several_nodes(self) -> bool:
@@ -110,14 +113,27 @@ class AddressSearch(MasterSearch):
                 return node
         if sorted(map(is_ipv6, self._addresses)) == [False, True]:
             return None  # Probably one dual-stack standby, which says nothing about the master.
-        unidentified = set(range(len(self.nodes))) - self._roles.keys() - self._ignored_nodes
+        unidentified = self._list_unidentified()
         for node in unidentified:
             if not self.nodes[node].failures and not self._has_slow_request(node, now):
                 return None
         return min(unidentified, default=None)
 
+    def _list_roles(self) -> list[Role | None]:
+        return [self._roles.get(node) for node in range(len(self.nodes))]
+
+    def _list_possible_masters(self) -> list[int]:
+        if not self._has_several_nodes:
+            return []
+        target = self.relay.offer and self.relay.offer.relays_to
+        confirmed = [node for node, role in self._roles.items() if target and role is target.role]
+        return confirmed or self._list_unidentified()
+
+    def _list_unidentified(self) -> list[int]:
+        return sorted(set(range(len(self.nodes))) - self._roles.keys() - self._ignored_nodes)
+
     def _choose_long_poll(self, node: int, now: float) -> LongPoll | None:
-        if self._has_several_nodes and node not in self._roles:
+        if (self._has_several_nodes or self.relay.known) and node not in self._roles:
             return None  # First find out which server this is.
         return super()._choose_long_poll(node, now)
 
@@ -181,7 +197,8 @@ class AddressSearch(MasterSearch):
             response.discard_connection()
         elif added_count:
             # Let the new nodes have their turns before this one gets a long poll.
-            self.schedule.retry_at(node, response.now + added_count * self._slow_threshold_s)
+            turn_s = self._relay_stagger_s if reply.sender.relays_to else self._slow_threshold_s
+            self.schedule.retry_at(node, response.now + added_count * turn_s)
         return None
 
     def _is_stray_server(self, node: int, response: HttpResponse, reply: Reply) -> bool:

@@ -65,6 +65,11 @@ class NodeRetrySchedule:
         """Schedule a retry of ``node``, or mark it as finished if retries are disabled."""
         self._retry_times[node] = inf if self._once else at
 
+    def add_attempt(self, node: int, now: float) -> None:
+        """Make ``node`` due immediately, even if retries are disabled."""
+        self._retry_times[node] = now
+        self.allow_next_node(now)
+
     def give_head_start(self, node: int, *, until: float) -> None:
         """Make ``node`` the only node that may be tried until the given time."""
         self._head_start_node = node

@@ -54,13 +54,25 @@ UNAUTHORIZED = "unauthorized"
 # --- replies --------------------------------------------------------------------------------------
 
 
+class RelayTarget(Value):
+    """The name and role of the master to which a standby relays."""
+
+    node: str
+    role: Role | None
+
+
 class NodeInfo(Value):
-    """The sender of a reply: the node's name, role, cluster ID and term."""
+    """The sender of a reply: the node's name, role, cluster ID and term.
+
+    A standby sets ``relays_to`` if it can relay the request, and ``is_relayed`` if it has.
+    """
 
     node: str
     role: Role | None
     cluster: str
     term: int
+    relays_to: RelayTarget | None = None
+    is_relayed: bool = False
 
 
 class Reply(Protocol):
@@ -72,7 +84,7 @@ class Reply(Protocol):
 
     @property
     def is_master(self) -> bool | None:
-        """Whether the sender responded as master; None if the reply does not say."""
+        """Whether this is a master's reply, even if relayed; None if the reply does not say."""
 
 
 class GrantReply(Value):
@@ -418,11 +430,14 @@ class LongPoll(Value):
     """Permission for a node to delay its response until it knows of a new master.
 
     The master's term must be above ``after_term``. The node waits at most ``wait_s``, a whole
-    number of seconds up to ``MAX_LONG_POLL_S``.
+    number of seconds up to ``MAX_LONG_POLL_S``. Unless ``relay_term`` is 0, the node also relays
+    the request to the master of that term after ``relay_after_s``.
     """
 
     wait_s: int
     after_term: int
+    relay_term: int = 0
+    relay_after_s: float = 0.0
 
 
 _TO_JSON = json.JSONEncoder(separators=(",", ":")).encode
@@ -438,6 +453,9 @@ def encode(request: Request, long_poll: LongPoll | None = None) -> HttpRequest:
             ("Prefer", f"wait={long_poll.wait_s}"),
             ("After-Term", str(long_poll.after_term)),
         )
+        if long_poll.relay_term:
+            after_ms = round(1000 * long_poll.relay_after_s)
+            headers += (("Relay", f"term={long_poll.relay_term}, after={after_ms}"),)
     return HttpRequest(
         method=method, target=target, body=content, headers=headers, features=request.features
     )
@@ -464,6 +482,10 @@ def _read_reply(request: Request, response: HttpResponse) -> Reply:
         cluster=read_text(body, "cluster"),
         term=read_int(body, "term", minimum=0),
     )
+    if "relays_to" in body:
+        master = read_object(body, "relays_to")
+        target = RelayTarget(node=read_printable(master, "node"), role=read_role(master, "role"))
+        sender = replace(sender, relays_to=target, is_relayed=body.get("relayed") is True)
     if response.status >= 400:
         return _read_problem(sender, body, response.status)
     reply = request.parse_reply(sender, body, response)

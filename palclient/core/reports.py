@@ -46,6 +46,7 @@ from palclient.core.protocol import (
     decode,
     encode,
 )
+from palclient.core.relay_probe import RelayProbe
 from palclient.core.routing import MasterUnavailableResult, RequestRoutingContext
 from palclient.core.server_selection import DEADLINE_GRACE_S, NO_RESPONSE_POLL_INTERVAL_S
 from palclient.core.servername_check import ServerNameFinding, check_topology, find_main_triad
@@ -81,17 +82,20 @@ def fetch_status(
         event = yield query.next_step(config_check_at)
         if not isinstance(event, TimerFired):
             query.handle_result(event)
+            query.probe_relay_if_due()
             continue
         if event.now >= config_check_at:
             config_check_at = yield from _abort_if_servers_changed(
                 context, query.statuses.values(), query.in_flight, event.now
             )
         query.repeat_slow_requests(event.now)
+        query.probe_relay_if_due()
     nodes = tuple(query.statuses[index] for index in sorted(query.statuses))
     for index, status in enumerate(nodes):
         if not status.reachable:
             context.tracker.update(NodeFailed(node=index, term=None))
-    return TriadStatus(nodes=nodes, master=_find_master(nodes))
+    master = _find_master(nodes) if query.has_master else query.relay_probe.adopt_relay(nodes)
+    return TriadStatus(nodes=nodes, master=master)
 
 
 class StatusQuery:
@@ -105,6 +109,7 @@ class StatusQuery:
         topology = context.tracker.topology
         self.statuses: dict[int, NodeStatus] = {}
         self.in_flight = _build_status_requests(topology, now=now, timeout_s=timeout_s)
+        self.relay_probe = RelayProbe(context.tracker)
         self._context = context
         self._has_one_entry = len(topology.nodes) == 1
         self._first_requests = tuple(self.in_flight.values())
@@ -140,6 +145,20 @@ class StatusQuery:
             self._retry_at = inf
             self._repeat_requests(self._deadline)
 
+    @property
+    def has_master(self) -> bool:
+        """Whether a node has responded as master."""
+        return any(status.is_serving for status in self.statuses.values())
+
+    def probe_relay_if_due(self) -> None:
+        """Test a standby's offer to relay, once the master has failed or had half the timeout."""
+        pending = self.relay_probe.unsent
+        is_due = not self.in_flight or self._retry_at == inf
+        if pending and is_due and not self.has_master:
+            self.relay_probe.unsent = None
+            deadline = self._deadline
+            self._start_copy(pending, connect_deadline=deadline, response_deadline=deadline)
+
     def _repeat_requests(self, deadline: float) -> None:
         for pending in self._first_requests:
             if pending.id in self.in_flight:
@@ -165,6 +184,9 @@ class StatusQuery:
     def handle_result(self, event: HttpResponse | RequestFailure) -> None:
         """Record the result of a request."""
         pending = self.in_flight.pop(event.request_id)
+        if pending.request.method != "GET":
+            self.relay_probe.record_result(pending, event)
+            return
         context = self._context
         is_shared_name = self._has_one_entry and len(event.ip_addresses) > 1
         if pending.ip_address or (is_shared_name and context.has_valid_lease(event.now)):
@@ -172,6 +194,8 @@ class StatusQuery:
             tracker = TopologyTracker(context.tracker.topology, nullcontext())
             context = replace(context, tracker=tracker)
         status = _read_node_status(context, pending, event)
+        if isinstance(event, HttpResponse):
+            self.relay_probe.record_status(pending, event, status)
         if pending.ip_address:
             if isinstance(event, HttpResponse):
                 self._handle_other_address(pending, event, status)

@@ -15,6 +15,7 @@ standby's response that names the master. The rules are:
    that did respond may get another long poll.
 5. The first response from the current master ends the search and cancels all other requests.
 6. A response from a stale master also triggers a check for a rollback (``rollback.py``).
+7. A long poll may ask its standby to relay the request to the master (``relay.py``).
 
 Within any period of ``RetryPolicy.probe_s``, a node gets the request at most three times: in its
 turn, after a hint, and as a long poll.
@@ -49,9 +50,16 @@ from palclient.core.protocol import (
     decode,
     encode,
 )
+from palclient.core.relay import (
+    RELAY_STAGGER_S,
+    RelayPlanner,
+    build_brief_relay,
+    may_have_been_relayed,
+)
 from palclient.core.retry import JITTER
 from palclient.core.rollback import RollbackDetector
 from palclient.core.routing import MasterResponse, MasterUnavailableResult, RequestRoutingContext
+from palclient.core.status_request import StatusReply
 from palclient.core.topology import (
     NodeFailed,
     RollbackCandidate,
@@ -59,7 +67,7 @@ from palclient.core.topology import (
     is_current,
     make_observation,
 )
-from palclient.models import Probe
+from palclient.models import Probe, Role
 from palclient.values import replace
 
 # Extra time for the runner to report the requests that timed out at the deadline.
@@ -87,6 +95,7 @@ class NodeSearchState:
         "is_term_current",
         "knows_of_master",
         "last_immediate_retry_at",
+        "offer_term",
         "paused_until",
         "stepped_down_in_term",
     )
@@ -105,6 +114,7 @@ class NodeSearchState:
         self.hint_followed_at = -inf  # When it was last tried because a node named it as master.
         self.hinted_term = -1  # The term in which another node has just named it as master.
         self.last_immediate_retry_at = -inf  # When a long poll was last resent without a delay.
+        self.offer_term = -1  # The term in which its offer to relay was last taken up.
         self.stepped_down_in_term = -1  # The term in which it stepped down as master.
 
 
@@ -133,10 +143,12 @@ class MasterSearch:
         self.is_single_pass = once  # Try each node only once.
         self.generation = topology.generation
         self.nodes = [NodeSearchState() for _ in topology.nodes]
+        self.relay = RelayPlanner(request, context, now=now, deadline=deadline)
+        self._may_add_attempt = once
         # Try the preferred node alone at first, except during a failover, when any may be master.
-        is_failing_over = topology.master is None and topology.failed_term
+        is_failing_over = topology.presumed_master is None and topology.failed_term
         self.schedule = NodeRetrySchedule(
-            topology.attempt_order,
+            self.relay.order_nodes(topology),
             head_start_until=now if is_failing_over else now + self._slow_threshold_s,
             once=once,
         )
@@ -168,6 +180,18 @@ class MasterSearch:
     def _find_named_master(self, problem: ErrorReply, _now: float, /) -> int | None:
         """Return the node that a standby names as master, or None if it is unknown."""
         return self.context.tracker.topology.index_of_role(problem.master)
+
+    def _list_roles(self) -> list[Role | None]:
+        return [node.role for node in self.context.tracker.topology.nodes]
+
+    def _list_possible_masters(self) -> list[int]:
+        """Return the nodes that may be the current master, the likeliest first."""
+        topology = self.context.tracker.topology
+        if self.relay.offer and self.relay.offer.relays_to:
+            return topology.list_possible_masters(self.relay.offer.relays_to)
+        if topology.last_master is not None:
+            return [topology.last_master]
+        return [node for node, state in enumerate(self.nodes) if not state.has_responded]
 
     # --- sending requests ---
 
@@ -229,7 +253,8 @@ class MasterSearch:
         master_term = self._consume_master_term(node)
         # The presumed master should respond immediately. Other nodes may wait for an election.
         long_poll = None
-        if master_term is None and not self.schedule.has_head_start(now):
+        may_wait = node == self.relay.first_choice or not self.schedule.has_head_start(now)
+        if master_term is None and may_wait:
             long_poll = self._choose_long_poll(node, now)
         if long_poll is None:
             timeout_s = attempt_timeout_s(
@@ -289,7 +314,10 @@ class MasterSearch:
         """
         state = self.nodes[node]
         topology = self.context.tracker.topology
-        is_failed_master = node == topology.failed_master
+        is_relay = node == self.relay.first_choice
+        if self.is_single_pass and is_relay:
+            return build_brief_relay(topology, topology.term)
+        is_failed_master = node == topology.failed_master and not is_relay
         if self.is_single_pass or state.failures or (is_failed_master and not state.has_responded):
             # Ask for an immediate response, to find out quickly whether the node is reachable.
             return None
@@ -297,11 +325,23 @@ class MasterSearch:
         if state.stepped_down_in_term == self.failed_term:
             # A master that stepped down may resume in the same term, so accept that term too.
             after_term -= 1
-        return choose_long_poll(
+        long_poll = choose_long_poll(
             self.deadline - now - topology.round_trip_s,
             after_term=after_term,
             has_responded=state.has_responded,
         )
+        if long_poll is None or self._is_master_responding:
+            return long_poll
+        return self.relay.add_relay(
+            long_poll, node, now, roles=self._list_roles(), masters=self._list_possible_masters()
+        )
+
+    @property
+    def _is_master_responding(self) -> bool:
+        """Whether the master has responded without serving, as when it is overloaded."""
+        masters = [self.nodes[node] for node in self._list_possible_masters()]
+        responding = [state for state in masters if state.is_term_current and not state.failures]
+        return bool(responding) and self.failed_term < self.context.tracker.topology.term
 
     def _has_request_in_flight(self, node: int) -> bool:
         return any(attempt.pending.node == node for attempt in self.in_flight.values())
@@ -309,7 +349,10 @@ class MasterSearch:
     @property
     def _slow_threshold_s(self) -> float:
         """How long to wait for a node's response before also trying the next node."""
-        return self.context.policy.stagger_s + self.context.tracker.topology.round_trip_s
+        stagger_s = self.context.policy.stagger_s
+        if self.relay.known:
+            stagger_s = min(stagger_s, RELAY_STAGGER_S)
+        return stagger_s + self.context.tracker.topology.round_trip_s
 
     def _is_slow(self, attempt: RequestAttempt, now: float) -> bool:
         return now >= attempt.started_at + self._slow_threshold_s
@@ -328,9 +371,18 @@ class MasterSearch:
                 response = self._handle_attempt_result(attempt, event)
                 if response is not None:
                     return response
+        self._extend_single_pass(event.now)
         if self._should_stop(event.now):
             return self._build_failure_result(event.now)
         return None
+
+    def _extend_single_pass(self, now: float) -> None:
+        """After each node has had its only attempt, take up an offer to relay the request."""
+        if self._may_add_attempt and self.schedule.is_exhausted and not self.in_flight:
+            self._may_add_attempt = False
+            node = None if self._is_master_responding else self.relay.choose_extra_node()
+            if node is not None:
+                self.schedule.add_attempt(node, now)
 
     def _handle_attempt_result(
         self, attempt: RequestAttempt, event: HttpResponse | RequestFailure
@@ -365,6 +417,8 @@ class MasterSearch:
         if reused_connection and kind is not FailureKind.GATEWAY:
             # The pooled connection may have been stale, so retry immediately on a new one.
             self.schedule.retry_at(index, event.now)
+        else:
+            self.relay.record_failure(index, attempt.started_at)
         return None
 
     def _is_last_moment_retry(self, attempt: RequestAttempt) -> bool:
@@ -418,7 +472,10 @@ class MasterSearch:
         # The duration of a long poll says nothing about network latency.
         took_s = None if attempt.long_poll else now - response.sent_at
         observation = make_observation(attempt.pending, reply, took_s=took_s, batch_size=len(ids))
-        topology = self.context.tracker.update(replace(observation, node=entry))
+        observation = replace(
+            observation, node=entry, master_tried_at=self.relay.get_master_tried_at(now)
+        )
+        topology = self.context.tracker.update(observation)
         state = self.nodes[index]
         state.failures = 0
         state.has_responded = True
@@ -430,14 +487,18 @@ class MasterSearch:
             return None
         self._cancel_other_ports(index)
         is_invalid_request = isinstance(reply, ErrorReply) and reply.name in INVALID_REQUEST
-        if is_invalid_request or (reply.is_master and is_current(topology, reply)):
+        # A status request is never relayed, but the standby's own status describes the triad too.
+        is_relay_status = isinstance(reply, StatusReply) and topology.relay is not None
+        is_final = (reply.is_master or is_relay_status) and is_current(topology, reply)
+        if is_invalid_request or is_final:
+            self.may_have_been_executed |= isinstance(reply, ErrorReply) and reply.may_have_acted
             return MasterResponse(
                 reply=reply,
                 node=entry,
                 sent_at=response.sent_at,
                 now=now,
                 ids=ids,
-                may_have_acted=self.may_have_been_executed or self._may_act_after_cancel(),
+                may_have_acted=self.may_have_been_executed or self._may_act_after_cancel(now),
             )
         self._handle_standby_or_stale_reply(attempt, reply, topology, now)
         return None
@@ -459,10 +520,14 @@ class MasterSearch:
             self._discard_reply(attempt, now, "another cluster", detail)
         response.discard_connection()
 
-    def _may_act_after_cancel(self) -> bool:
+    def _may_act_after_cancel(self, now: float) -> bool:
         """Return whether a request in flight could still be executed if it were cancelled now."""
-        # A node drops a long poll when the client cancels it.
-        return any(attempt.long_poll is None for attempt in self.in_flight.values())
+        # A node drops a long poll when the client cancels it, but cannot recall a relayed copy.
+        term = self.context.tracker.topology.term
+        return any(
+            attempt.long_poll is None or may_have_been_relayed(attempt, term, now)
+            for attempt in self.in_flight.values()
+        )
 
     def _handle_standby_or_stale_reply(
         self, attempt: RequestAttempt, reply: Reply, topology: Topology, now: float
@@ -475,7 +540,11 @@ class MasterSearch:
         index = attempt.pending.node
         state = self.nodes[index]
         state.is_term_current = is_current(topology, reply)
-        state.is_stale_master = bool(reply.is_master)
+        state.is_stale_master = bool(reply.is_master) and not reply.sender.is_relayed
+        if state.is_term_current:
+            for node in self.relay.record_reply(index, reply.sender, now):
+                if node in self._list_possible_masters():
+                    self.schedule.expedite(node, now)
         if state.is_stale_master:
             # Restoring the whole cluster from a backup also lowers the term. Ask the other nodes
             # whether they follow this master, in which case it is legitimate.
@@ -485,11 +554,32 @@ class MasterSearch:
         if isinstance(reply, ErrorReply):
             self._log_attempt(attempt, now, reply.name, reply.description, responded=True)
             self._handle_error_reply(attempt, reply, now)
+            self._take_up_offer(attempt, reply, now)
         else:
             # A stale master accepted the request, but its response cannot be trusted.
             self.may_have_been_executed = True
             detail = "its term is outdated or another node also claims to be master"
             self._discard_reply(attempt, now, "stale master", detail)
+
+    def _take_up_offer(self, attempt: RequestAttempt, problem: ErrorReply, now: float) -> None:
+        """Return to a standby that offers a relay as soon as the master has had its turn."""
+        sender = problem.sender
+        was_asked = attempt.long_poll is not None and attempt.long_poll.relay_term == sender.term
+        node = attempt.pending.node
+        if (
+            sender is self.relay.offer
+            and not was_asked
+            and self.nodes[node].offer_term < sender.term
+        ):
+            self.nodes[node].offer_term = sender.term
+            untried = [
+                other for other in self._list_possible_masters() if not self.nodes[other].failures
+            ]
+            self.schedule.retry_at(node, now + len(untried) * self._relay_stagger_s)
+
+    @property
+    def _relay_stagger_s(self) -> float:
+        return RELAY_STAGGER_S + self.context.tracker.topology.round_trip_s
 
     def _start_backup_restore_check(self, candidate: RollbackCandidate, now: float) -> None:
         """Queue status requests to check whether the cluster really follows a stale master.
@@ -557,7 +647,8 @@ class MasterSearch:
         self.generation = topology.generation
         self.failed_term = topology.failed_term
         # A server may still execute a request after it is cancelled.
-        self.may_have_been_executed |= self._may_act_after_cancel()
+        self.may_have_been_executed |= self._may_act_after_cancel(now)
+        self.relay = RelayPlanner(self.request, self.context, now=now, deadline=self.deadline)
         self.ids_to_cancel += [*self.in_flight, *self._list_status_request_ids()]
         self.in_flight.clear()
         self.rollback_polls.clear()
@@ -575,7 +666,7 @@ class MasterSearch:
         self.may_have_been_executed |= problem.may_have_acted
         if problem.name == "overloaded":
             # An overloaded master is still a master.
-            was_sent_to_master = attempt.master_term is not None
+            was_sent_to_master = attempt.master_term is not None or problem.sender.is_relayed
             state.knows_of_master |= was_sent_to_master
             self._back_off(attempt, problem, now)
             return
@@ -623,7 +714,7 @@ class MasterSearch:
         resume_at = now + pause_s * (1 + JITTER * self.context.random())
         self.nodes[index].paused_until = resume_at
         self.schedule.retry_at(index, resume_at)
-        is_master = attempt.master_term is not None
+        is_master = attempt.master_term is not None or problem.sender.is_relayed
         if is_master and not self.is_single_pass:
             self._pause_other_nodes(index, resume_at)
         else:

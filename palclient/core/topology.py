@@ -15,7 +15,7 @@ from math import inf
 from palclient.core.batch_size import UNLIMITED, AdaptiveBatchSize
 from palclient.core.flow import HttpRequest, PendingRequest
 from palclient.core.lease_timing import CONNECT_TIMEOUT_S
-from palclient.core.protocol import NodeInfo, Reply
+from palclient.core.protocol import NodeInfo, RelayTarget, Reply
 from palclient.events import MasterChanged
 from palclient.models import DEFAULT_PORTS, ROLES, Endpoint, Role, ServerName
 from palclient.values import Value, replace
@@ -50,6 +50,14 @@ class KnownNode(Value):
         return tuple(Endpoint(host=self.endpoint.host, port=port) for port in ports)
 
 
+class KnownRelay(Value):
+    """The standby that last relayed a request, and when the master was last found unreachable."""
+
+    node: int
+    sender: NodeInfo
+    master_tried_at: float
+
+
 class Topology(Value):
     """The nodes of a cluster, and which one the client believes to be the master.
 
@@ -66,6 +74,7 @@ class Topology(Value):
         generation: How many times the cluster has been replaced or rolled back.
         round_trip_s: The network round-trip time; 0 if negligible or unknown.
         batch: The limit on checkout IDs per renewal or check-in.
+        relay: The way to the master of ``term``, until it responds directly.
     """
 
     nodes: tuple[KnownNode, ...]
@@ -78,6 +87,25 @@ class Topology(Value):
     generation: int = 0
     round_trip_s: float = 0.0
     batch: AdaptiveBatchSize = UNLIMITED
+    relay: KnownRelay | None = None
+
+    @property
+    def presumed_master(self) -> int | None:
+        """The master, even if it is only reached through a relay; else that relay, if unlisted."""
+        if self.relay is None or self.relay.sender.relays_to is None:
+            return self.master
+        return next(iter(self.list_possible_masters(self.relay.sender.relays_to)), self.relay.node)
+
+    def list_possible_masters(self, target: RelayTarget) -> list[int]:
+        """Return the nodes that may be the master that a standby names, the likeliest first."""
+        nodes = [item for item in enumerate(self.nodes) if item[1].other_cluster is None]
+        confirmed = [index for index, node in nodes if node.name and node.role is target.role]
+        # SERVERNAME may be in any order, so a node that has never responded may have any role.
+        silent = [index for index, node in nodes if not node.name]
+        name = target.node.lower()
+        named = [index for index in silent if str(self.nodes[index].endpoint).lower() == name]
+        silent.sort(key=lambda index: self.nodes[index].role is not target.role)
+        return confirmed or named or silent
 
     @property
     def attempt_order(self) -> tuple[int, ...]:
@@ -161,6 +189,7 @@ class NodeResponded(Value):
         is_master: Whether it responded as master; None if the response does not say.
         took_s: The response time; None for a long poll.
         batch_size: The number of checkout IDs in the request, for a renewal or check-in.
+        master_tried_at: For a relayed response; see `KnownRelay`.
     """
 
     node: int
@@ -169,6 +198,7 @@ class NodeResponded(Value):
     is_master: bool | None
     took_s: float | None = None
     batch_size: int = 0
+    master_tried_at: float = -inf
 
 
 class NodeFailed(Value):
@@ -198,7 +228,7 @@ def make_observation(
         node=pending.node,
         port=pending.endpoint.port,
         sender=reply.sender,
-        is_master=reply.is_master,
+        is_master=False if reply.sender.is_relayed else reply.is_master,
         took_s=took_s,
         batch_size=batch_size,
     )
@@ -228,7 +258,21 @@ def apply_observation(topology: Topology, observation: Observation) -> Topology:
     topology = _update_round_trip(topology, observation.took_s)
     if observation.batch_size:
         topology = _replace_batch(topology, topology.batch.after_response(observation.batch_size))
-    return _update_master(_update_node_identity(topology, observation), observation)
+    topology = _update_master(_update_node_identity(topology, observation), observation)
+    return _update_relay(topology, observation)
+
+
+def _update_relay(topology: Topology, response: NodeResponded) -> Topology:
+    """Remember the sender of a relayed response until the master responds or is replaced."""
+    sender = response.sender
+    if sender.is_relayed and sender.term == topology.term != topology.disputed_term:
+        tried_at = response.master_tried_at
+        relay = KnownRelay(node=response.node, sender=sender, master_tried_at=tried_at)
+        return replace(topology, master=None, relay=relay)
+    if topology.relay is None:
+        return topology
+    is_obsolete = topology.master is not None or topology.relay.sender.term != topology.term
+    return replace(topology, relay=None) if is_obsolete else topology
 
 
 def _update_round_trip(topology: Topology, took_s: float | None) -> Topology:
@@ -414,7 +458,7 @@ class TopologyTracker:
         self._on_nodes_changed = on_nodes_changed
         self._on_response = on_response
         self._last_master_and_term: tuple[int, int] | None = None
-        # The (cluster ID, is master) of each node's last response. The cluster ID is None if the
+        # The (cluster ID, leads to a master) of each node's last response. The ID is None if the
         # last request to that node failed.
         self.last_responses: dict[int, tuple[str | None, bool]] = {}
         # The addresses of SERVERNAME's only entry, once a search has needed several of them. The
@@ -457,13 +501,14 @@ class TopologyTracker:
         with self._lock:
             previous = self.topology
             if isinstance(observation, NodeResponded):
-                cluster_id = observation.sender.cluster
-                self.last_responses[observation.node] = (cluster_id, bool(observation.is_master))
+                sender = observation.sender
+                leads_to_master = bool(observation.is_master or sender.relays_to)
+                self.last_responses[observation.node] = (sender.cluster, leads_to_master)
             else:
                 self.last_responses[observation.node] = (None, False)  # No cluster, not master.
             topology = apply_observation(previous, observation)
             self.topology = topology
-            master_change = self._detect_master_change(topology)
+            master_change = self._detect_master_change(topology, previous.relay or topology.relay)
         if topology is previous:
             return topology
         if topology.generation != previous.generation:
@@ -508,22 +553,28 @@ class TopologyTracker:
                 term=candidate.sender.term,
                 master=None,
                 last_master=None,
+                relay=None,
                 failed_term=0,
                 disputed_term=-1,  # No term is disputed.
                 generation=previous.generation + 1,
             )
 
-    def _detect_master_change(self, topology: Topology) -> MasterChanged | None:
+    def _detect_master_change(
+        self, topology: Topology, relay: KnownRelay | None
+    ) -> MasterChanged | None:
         """Return an event if the master or its term has changed since the last known master."""
         previous = self._last_master_and_term
-        if topology.master is None or previous == (topology.master, topology.term):
+        master = topology.presumed_master
+        if master is None or previous == (master, topology.term):
             return None
-        self._last_master_and_term = (topology.master, topology.term)
+        self._last_master_and_term = (master, topology.term)
         if previous is None:
             return None
-        previous_master, _ = previous
+        previous_master, previous_term = previous
+        if relay and previous_term == topology.term:
+            return None  # Only the guess of which entry is the unreachable master has changed.
         return MasterChanged(
             old=topology.nodes[previous_master].endpoint,
-            new=topology.nodes[topology.master].endpoint,
+            new=topology.nodes[master].endpoint,
             term=topology.term,
         )

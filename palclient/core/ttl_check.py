@@ -81,7 +81,7 @@ def check_ttl_flow(
         term = context.with_current_route().tracker.topology.term
         now = yield from sleep(now, now + leases.ttl_s / 3)
         topology = context.with_current_route().tracker.topology
-        is_master_stable = topology.master is not None and topology.term == term
+        is_master_stable = topology.presumed_master is not None and topology.term == term
     deadline = now + STATUS_TIMEOUT_S
     result = yield from send_to_master(StatusRequest(), context, now=now, deadline=deadline)
     if isinstance(result, MasterResponse) and isinstance(result.reply, StatusReply):

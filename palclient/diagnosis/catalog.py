@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from enum import Enum
 
+from palclient.core.relay_probe import RELAY_ADVICE
 from palclient.core.servername_check import MismatchKind
 from palclient.values import Value
 
@@ -271,6 +272,7 @@ MASTER = CheckDefinition(
             "The servers have a master, but this computer cannot reach it. Fix the problems"
             " reported above."
         ),
+        "relayed": _warning(RELAY_ADVICE),
         "two-masters": _failure(
             "One of the two masters is stale or isolated. Restart the one with the lower term."
         ),

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from palclient.core.error_messages import has_specific_cause, has_storage_failure
 from palclient.core.flow import SHORT_TIMEOUT_DETAIL, FailureKind
 from palclient.core.protocol import UNAUTHORIZED
+from palclient.core.relay_probe import describe_relay
 from palclient.core.servername_check import (
     NOT_JOINED,
     MismatchKind,
@@ -485,6 +486,8 @@ def _check_master(data: DiagnosticData) -> Assessment:
     if len(masters) > 1:
         names = " and ".join(f"{node.endpoint} in term {node.term}" for node in masters.values())
         return "", [("two-masters", f"Two servers claim to be the master: {names}")]
+    if relay := describe_relay(triad):
+        return "", [("relayed", relay)]
     if triad.master is not None:
         role = f", the {triad.master.role.value}" if triad.master.role is not None else ""
         return f"{triad.master.endpoint}{role}", []

@@ -62,11 +62,12 @@ def _query_cluster(
     cluster_id = str(servername)
     try:
         with Client(servername, proxy=find_proxy(paths)) as client:
-            nodes = client.status(timeout=TIMEOUT_S).nodes
+            status = client.status(timeout=TIMEOUT_S)
+            nodes = status.nodes
             cluster_id = next((node.cluster for node in nodes if node.cluster), cluster_id)
             if cluster_id in new_cluster_ids:
                 return cluster_id, ""
-            if any(node.is_serving for node in nodes):
+            if status.master or any(node.is_serving for node in nodes):
                 usage = client.usage(timeout=TIMEOUT_S)
                 return cluster_id, describe_borrowed_seats(servername, usage)
         cause = "None of them responded as the master."
