@@ -110,7 +110,8 @@ prove: $(READY)
 
 # Options: HISTORIES=500 SEED=7
 prove-triad: $(READY)
-	@$(BIN)/python -m tests.simulation.etcd_triad.prove $(HISTORIES:%=--histories %) $(SEED:%=--seed %)
+	@$(BIN)/python -m tests.simulation.etcd_triad.prove $(HISTORIES:%=--histories %) $(SEED:%=--seed %) \
+	    $(SITES:%=--sites %)
 
 # Option: TESTS=tests/integration/client/test_events.py
 races: $(READY)

@@ -15,6 +15,7 @@ from unittest.mock import patch
 
 from palclient.core import dispatch, protocol, server_selection
 from palclient.core.borrowing import BorrowRequest
+from palclient.core.flow import HttpRequest
 from palclient.core.protocol import CheckinRequest, CheckoutRequest, LongPoll, RenewRequest
 from palserver.model.requests import Checkout, ClientCall, Renew, Return
 
@@ -47,8 +48,10 @@ def skip_encoding() -> Iterator[None]:
 
 def _to_unencoded_request(
     request: protocol.Request, long_poll: LongPoll | None = None
-) -> UnencodedRequest:
+) -> UnencodedRequest | HttpRequest:
     """Convert a client's request directly to the call that a node would decode."""
+    if long_poll and long_poll.relay_term:
+        return protocol.encode(request, long_poll)  # A standby relays the bytes.
     method, target, server_request = _to_server_request(request)
     call = (
         ClientCall(request=server_request)

@@ -1,7 +1,8 @@
-"""The first part of ``make prove``: histories of palserver on etcd, then its mutations.
+"""The first part of ``make prove``: histories of palserver on etcd, its mutations, and sites.
 
 python -m tests.simulation.etcd_triad.prove --histories 5000 --seed 1
 python -m tests.simulation.etcd_triad.prove --replay mixed --seed 17    # prints that one history
+python -m tests.simulation.etcd_triad.prove --replay site --seed 17     # prints that one site
 
 The exit status is that of the fake triad's simulation.
 """
@@ -27,9 +28,11 @@ from tests.simulation.etcd_triad.checks import CHECKERS
 from tests.simulation.etcd_triad.history import run_history
 from tests.simulation.etcd_triad.mutations import MUTATIONS, find_failing_history
 from tests.simulation.etcd_triad.profiles import PROFILES
+from tests.simulation.etcd_triad.sites import compare_site, generate_site, run_site
 from tests.support.cpus import count_cpus
 
 DEFAULT_HISTORIES = 5_000
+HISTORIES_PER_SITE = 10
 BATCH_SIZE = 20
 
 
@@ -94,15 +97,38 @@ def run_mutations(pool, seed):
     return [name for name, failure in failures.items() if failure is None]
 
 
+def run_sites(pool, seeds):
+    """Print what only a site without relaying serves. Return whether any property is violated."""
+    print()
+    sites = []
+    for site in pool.map(compare_site, seeds):
+        sites.append(site)
+        for regression in site.regressions:
+            print(f"site {site.seed}: only served without relaying: {regression}", flush=True)
+        for violation in site.violations:
+            print(f"site {site.seed}: VIOLATION of {violation}", flush=True)
+    print(
+        f"{len(sites)} sites with {sum(site.jobs for site in sites)} checkouts:"
+        f" {sum(site.rescued for site in sites)} only served with relaying,"
+        f" {sum(len(site.regressions) for site in sites)} only without"
+    )
+    return any(site.violations for site in sites)
+
+
 def main(argv=None):
     """Run the random histories and mutations, or replay one history. Return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.etcd_triad.prove")
     parser.add_argument("--histories", type=int_at_least(1), default=DEFAULT_HISTORIES)
+    parser.add_argument("--sites", type=int_at_least(0), help="default: a tenth of the histories")
     parser.add_argument("--seed", type=int, default=1, help="the first one")
     parser.add_argument("--jobs", type=int_at_least(1), default=count_cpus())
     parser.add_argument("--no-mutations", action="store_true")
-    parser.add_argument("--replay", choices=PROFILES, metavar="PROFILE")
+    parser.add_argument("--replay", choices=[*PROFILES, "site"], metavar="PROFILE")
     options = parser.parse_args(argv)
+    if options.replay == "site":
+        site = generate_site(options.seed)
+        print(*site.machines, *site[2:], *run_site(site, keep_trace=True).trace, sep="\n")
+        return 0
     if options.replay:
         outcome = run_history(options.seed, PROFILES[options.replay], keep_trace=True)
         print(*outcome.trace, sep="\n")
@@ -110,10 +136,12 @@ def main(argv=None):
     with ProcessPoolExecutor(options.jobs) as pool:
         failed = run_histories(pool, options)
         missed = [] if options.no_mutations else run_mutations(pool, options.seed)
+        sites = options.histories // HISTORIES_PER_SITE if options.sites is None else options.sites
+        has_failed_site = run_sites(pool, range(options.seed, options.seed + sites))
     for outcome in islice(failed, MAX_PRINTED_TRACES):
         print(f"\n--- {parser.prog} --replay {outcome.profile!r} --seed {outcome.seed}, shrunk ---")
         print(*shrink_history(outcome.seed, PROFILES[outcome.profile], run_history).trace, sep="\n")
-    if failed:
+    if failed or has_failed_site:
         return EXIT_VIOLATED
     return EXIT_NOT_CAUGHT if missed else 0
 

@@ -13,6 +13,7 @@ from palserver import clock, process
 from palserver.config.settings import Settings
 from palserver.model.requests import Checkout, ClientCall, Status
 from palserver.wire import codec
+from palserver.wire.relay import RawRequest
 from tests.simulation.engine.clients import START_WALL_S
 from tests.simulation.engine.descriptions import describe_response
 from tests.simulation.engine.nodes import RESET, ReplyCallback, RequestKey, decode_call
@@ -35,6 +36,7 @@ class OpenRequest:
 
     key: RequestKey
     reply: ReplyCallback
+    call: ClientCall
     future: asyncio.Future | None = None
 
 
@@ -46,6 +48,8 @@ class SimulatedTriadServer:
         skew_s: The error of its wall clock.
         on_term: Called when it begins to serve a term.
         connected_clients: The names of the clients that have a keep-alive connection to it.
+        released_clients: The names of the clients that behave as in 0.9.0, because their requests
+            for a relay and this server's offers are removed.
     """
 
     disk = SimpleNamespace(has_lost_records=False)
@@ -87,6 +91,7 @@ class SimulatedTriadServer:
         # Checkouts that may have been served after their client stopped waiting.
         self.late_checkout_ids = set()
         self.connected_clients = set()
+        self.released_clients = set()
         self._open_requests = {}
         self._disconnected = set()
         self._checkout_ids = {}
@@ -138,6 +143,10 @@ class SimulatedTriadServer:
         self.license = text
         self._settings.license.write_text(text)
 
+    def change_settings(self, **changes):
+        """Change the settings for the next start."""
+        self._settings = replace(self._settings, **changes)
+
     def start(self):
         """Start the process. If it is still shutting down, start it once it has exited."""
         if self.node is None:
@@ -165,6 +174,7 @@ class SimulatedTriadServer:
             node.store.etcd.gateway = SimulatedEtcdGateway(self.etcd, self.name, self.loop)
             node.store.prober._fetch_status = self._probe_peer
             node.store.prober._has_same_features = partial(asyncio.sleep, 0.01)
+            node.admission.run_admitted = self._run_relayed
         node._record_usage = partial(self._report_expiries, node._record_usage)
         node.history.begin_term = partial(self._begin_term, node.history.begin_term)
         self.node = node
@@ -261,10 +271,10 @@ class SimulatedTriadServer:
         """
         call = request.call if isinstance(request, UnencodedRequest) else decode_call(request)
         token = object()
-        self._open_requests[token] = OpenRequest(key, reply)
+        self._open_requests[token] = OpenRequest(key, reply, call)
         if isinstance(call.request, Checkout):
             self._checkout_ids[key] = call.request.id
-        self.loop.run_callback(self._handle_call, token, call, key[0])
+        self.loop.run_callback(self._handle_call, token, request)
         # The client may have disconnected while the request was in transit.
         if key in self._disconnected:
             self.on_disconnect(key)
@@ -294,9 +304,12 @@ class SimulatedTriadServer:
         for future in parked:
             future.cancel()
 
-    def _handle_call(self, token, call, client):
+    def _handle_call(self, token, request):
         """Pass a request to the node, and report new connections as the web server does."""
         if token in self._open_requests:
+            call = self._open_requests[token].call
+            client, _ = self._open_requests[token].key
+            self.node.record_arrival(call)
             if client not in self.connected_clients:
                 self.connected_clients.add(client)
                 self.node.record_contact(call, [])
@@ -305,7 +318,15 @@ class SimulatedTriadServer:
             if self.node.is_awaiting_contact():
                 self.connected_clients.discard(client)
 
-            future = self.node.handle_call(call)
+            is_encoded = not isinstance(request, UnencodedRequest)
+            if call.park_s and is_encoded and client not in self.released_clients:
+                headers = [(name.lower().encode(), text.encode()) for name, text in request.headers]
+                raw = RawRequest(
+                    request.method, request.target, headers, request.body, "", uses_tls=False
+                )
+                future = self.node.handle_long_poll(call, raw)
+            else:
+                future = self.node.handle_call(call)
             self._open_requests[token].future = future
             future.add_done_callback(partial(self._send_response, token))
 
@@ -314,11 +335,24 @@ class SimulatedTriadServer:
         request = self._open_requests.pop(token, None)
         if request is None or future.cancelled():
             return
-        status = future.result().status
-        body = {**self.node.common_response_fields(), **future.result().body}
+        response = future.result()
+        if request.key[0] not in self.released_clients:
+            response = self.node.offer_relay(response, request.call, [])
+        status = response.status
+        body = {**self.node.common_response_fields(), **response.body}
         self.world.record(self.name, describe_response(request.key[0], status, body))
-        self.after_step(self, (Answer(token=0, status=status, body=body),))
+        if "relayed" not in body:  # Otherwise, it was checked on the master.
+            self.after_step(self, (Answer(token=0, status=status, body=body),))
         request.reply(status, codec.write_reply(status, body).body if self.use_codecs else body)
+
+    async def _run_relayed(self, _call, _address, handle):
+        """Admit a relayed request, and check the master's response."""
+        response = await handle()
+        if self.node:
+            body = {**self.node.common_response_fields(), **response.body}
+            self.world.record(self.name, describe_response("a standby", response.status, body))
+            self.after_step(self, (Answer(token=0, status=response.status, body=body),))
+        return response
 
     def _report_expiries(self, record_usage, changes, events):
         """Record usage as usual, and pass expired leases to the checks."""

@@ -1,6 +1,7 @@
 """A master that clients cannot reach steps aside, and harmless situations leave it alone.
 
-These tests run the real servers and client flows on a virtual clock, with the default TTL.
+These tests run the real servers and client flows on a virtual clock, with the default TTL. The
+clients do not ask for a relay, like those of 0.9.0.
 """
 
 from contextlib import ExitStack
@@ -103,6 +104,8 @@ class FirewalledTriad:
         )
         client.on_event = lambda _, event: self.events.append(event)
         history.clients.append(client)
+        for server in history.nodes:
+            server.released_clients.add(client.name)
         return client
 
     def add_client_behind(self, balancer):
