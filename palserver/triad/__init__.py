@@ -54,6 +54,7 @@ tests/simulation/etcd_triad runs this code under faults, and with individual saf
     health_exchange  sharing each server's health with its peers
     election/        master election and handover, standby readiness and split-brain protection
     relay/           relaying the requests of clients that cannot reach the master
+    messaging/       the channel through etcd that relaying uses
     replication/     the seat table in etcd, its replicas, repair and migration
     monitoring/      alerts about missing servers, data loss, clock skew and rollbacks
     admin/           admin commands that span the three servers

@@ -32,6 +32,7 @@ from palserver.triad.election.readiness import (
     LocalEtcdMemberMonitor,
     ReplicationLagMonitor,
 )
+from palserver.triad.election.relayed_clients import RelayedClientTracker, relay_warnings
 from palserver.triad.election.roster import ClusterState, PublishedServerInfo
 from palserver.triad.election.session import LIVE_PREFIX, EtcdSession
 from palserver.triad.election.stranded_clients import find_stranded_clients, identify_client
@@ -40,6 +41,7 @@ from palserver.triad.etcd.client import EtcdClient, EtcdError
 from palserver.triad.etcd.gateway import TIMEOUT_PREFIX
 from palserver.triad.etcd.health import EtcdHealthMonitor
 from palserver.triad.etcd.member_config import leader_change_delay_s
+from palserver.triad.messaging.channel import RelayChannel
 from palserver.triad.monitoring.alerts import (
     data_loss_alerts,
     explain_blocked_election,
@@ -50,8 +52,6 @@ from palserver.triad.monitoring.clock_exchange import PeerClockExchange
 from palserver.triad.monitoring.rollback import SnapshotRollbackDetector
 from palserver.triad.monitoring.startup import StartupGracePeriod
 from palserver.triad.prefix import EtcdPrefixResolver
-from palserver.triad.relay.channel import RelayChannel
-from palserver.triad.relay.relayed_clients import RelayedClientTracker, relay_warnings
 from palserver.triad.replication.lineage import SeatTableLineage, WriteId
 from palserver.triad.replication.local_copy import LocalSeatTableCopy
 from palserver.triad.replication.replica import SeatTableReplica

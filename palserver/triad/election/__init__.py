@@ -7,6 +7,7 @@ Modules:
     readiness         when a server may report ``standby``
     handover          when a master that clients cannot reach steps aside
     stranded_clients  how a standby recognizes those clients
+    relayed_clients   the machines that depend on a relay, and when they count as stranded
     missing_servers   HTTP probes of servers that are not registered in etcd
     split_brain       blocking elections while one of the servers runs standalone
 """

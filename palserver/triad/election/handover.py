@@ -6,7 +6,7 @@ know which certificates clients trust. So the clients are the observers:
 
 1. A client that cannot reach the master long-polls the standby. Unless a relay serves it, the
    standby lists it as *stranded* in its etcd record (`stranded_clients`). So it does with relayed
-   clients if there are many (`relay.relayed_clients`).
+   clients if there are many (`relayed_clients`).
 2. If no other client is connecting to the master either, the master *steps aside*. It releases the
    master key as in a failback, and reports that it is not ready.
 3. It remains a candidate, but gives the other one a head start in elections.

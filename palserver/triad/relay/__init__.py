@@ -16,10 +16,7 @@ Why relaying is as safe as a direct request:
 5. The client checks a response against the license of the server that signed it. A standby
    therefore signs only what the master's own license would have passed (`may_sign_for`).
 
-    channel          batches of messages between two servers, through etcd
-    messages         their format, and the proof of an access key
-    forwarder        the standby's side
-    throttle         the standby's limits, which protect etcd and the master
-    executor         the master's side
-    relayed_clients  which machines depend on a relay, for the warning and for stepping aside
+    forwarder  the standby's side
+    throttle   the standby's limits, which protect etcd and the master
+    executor   the master's side
 """

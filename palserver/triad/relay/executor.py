@@ -12,14 +12,14 @@ from palserver.model.problems import ApiResponse, problem_response
 from palserver.model.requests import Checkout, ClientCall, Renew, Status, Usage
 from palserver.node.master import NOT_COMMITTED, MasterRequestProcessor, ResponseFuture
 from palserver.node.node import LicenseServerNode
-from palserver.triad.relay.channel import MAX_BATCH_BYTES
-from palserver.triad.relay.messages import (
+from palserver.triad.election.relayed_clients import RelayRecord, get_request_id
+from palserver.triad.messaging.channel import MAX_BATCH_BYTES
+from palserver.triad.messaging.messages import (
     RelayedRequest,
     RelayedResponse,
     encode_message,
     prove_access_key,
 )
-from palserver.triad.relay.relayed_clients import RelayRecord, get_request_id
 from palserver.triad.relay.throttle import MAX_IN_FLIGHT
 from palserver.triad.store import EtcdStore
 from palserver.wire import codec

@@ -13,8 +13,8 @@ from palserver.model.requests import Checkout, Renew, Request, Return, Usage
 from palserver.model.timing import LONG_AGO
 from palserver.node.master import ResponseFuture
 from palserver.triad.election.roster import PublishedServerInfo
-from palserver.triad.relay.channel import BATCH_OVERHEAD_BYTES
-from palserver.triad.relay.messages import (
+from palserver.triad.messaging.channel import BATCH_OVERHEAD_BYTES
+from palserver.triad.messaging.messages import (
     RelayedRequest,
     RelayedResponse,
     encode_message,

@@ -127,11 +127,10 @@ class SiteClient(SimulatedClient):
             self._cancel(call, key)
             fail(FailureKind.TIMED_OUT)
 
-        if task.open_requests.get(call.id) == (call, key):
-            self.world.at(self.clock.to_true(call.response_deadline), time_out)
-            if not is_lost:
-                self._recipients[key] = server
-                self.world.send(self.name, server.name, deliver)
+        self.world.at(self.clock.to_true(call.response_deadline), time_out)
+        if task.open_requests.get(call.id) == (call, key) and not is_lost:
+            self._recipients[key] = server
+            self.world.send(self.name, server.name, deliver)
 
     def _fail(self, task, call, kind, **details):
         failure = RequestFailure(

@@ -21,7 +21,7 @@ from palserver.triad.election.session import EtcdSession, get_inbox_prefix
 from palserver.triad.etcd.background_loop import RepeatingTask
 from palserver.triad.etcd.client import EtcdClient, EtcdError, KeyValue
 from palserver.triad.etcd.gateway import cancel_and_wait
-from palserver.triad.relay.messages import (
+from palserver.triad.messaging.messages import (
     BatchHeader,
     RelayedRequest,
     RelayedResponse,
