@@ -170,6 +170,11 @@ class LeaseRecord:
         )
 
     @property
+    def accepts_borrowed_seat(self) -> bool:
+        """Whether the checkout allowed a borrowed seat, or the lease already has one."""
+        return self.may_borrow or bool(self.grant.borrowed_until)
+
+    @property
     def idle_at(self) -> float:
         """When the lease becomes idle without further user activity; ``inf`` for never."""
         idle_s = self.grant.idle_s

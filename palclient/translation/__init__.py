@@ -10,6 +10,9 @@ from __future__ import annotations
 
 from typing import Protocol
 
+# Not deferred: by the time that a loss is reported, the application's network share may be gone.
+from palclient.translation.released_texts import list_message_ids
+
 DOMAIN = "palclient"
 
 
@@ -46,9 +49,6 @@ def translate(text: str, /, **values: object) -> str:
     If the catalog has no entry for ``text``, fall back to the message's wordings in earlier
     releases (its old msgids), newest first, and finally to the untranslated text.
     """
-    # Imported lazily to keep startup fast.
-    from palclient.translation.released_texts import list_message_ids
-
     for message_id in list_message_ids(text):
         translated = _look_up(message_id)
         if translated is not None:
@@ -64,10 +64,13 @@ def translate(text: str, /, **values: object) -> str:
 
 def _look_up(message_id: str) -> str | None:
     """Return the catalog's translation of a message, or None if it has none."""
-    from gettext import dgettext  # Deferred until a text is displayed.
+    try:
+        if _installed is None:
+            from gettext import dgettext  # Deferred until a text is displayed.
 
-    if _installed is None:
-        translated = dgettext(DOMAIN, message_id)
-    else:
-        translated = _installed.gettext(message_id)
+            translated = dgettext(DOMAIN, message_id)
+        else:
+            translated = _installed.gettext(message_id)
+    except (ImportError, OSError):  # gettext also defers some of its own imports.
+        return None
     return None if translated == message_id else translated

@@ -16,6 +16,7 @@ from palclient import logs
 from palclient.client.arguments import make_closed_error
 from palclient.client.connection.route import LicenseServerRoute, isolate_context, random_fraction
 from palclient.client.sessions.checkin import CHECKIN_TIMEOUT_S, CheckinQueue
+from palclient.client.sessions.fallback_queue import FallbackQueue
 from palclient.config import Config
 from palclient.core import checkout as flows
 from palclient.core.flow import Flow
@@ -73,6 +74,7 @@ class ClusterSession:
         self.config_monitor = pool.create_config_monitor(self)
         self._listeners = pool.events.listeners
         self._counters = pool.counters
+        self._fallback_queue = FallbackQueue()
         self.leases: LeaseTable = LeaseTable(
             pool.lock, random_fraction, self._report, self._wake_renewals, self.fall_back_to_offline
         )
@@ -267,12 +269,10 @@ class ClusterSession:
     def fall_back_to_offline(self, records: Sequence[LeaseRecord]) -> None:
         """Switch expiring leases to a node-locked license, borrowed seat or trial, if available.
 
-        This reads files, and also starts reloading the configuration in the background.
+        This waits briefly for files, and also starts reloading the configuration in the background.
         """
         self.config_monitor.start()
-        for record in records:
-            if record.context is not None:
-                record.context.switch_to_offline_source(record)
+        self._fallback_queue.switch_leases(records)
 
     def on_lease_moved(self, lease_id: str, events: Sequence[Event] = ()) -> None:
         """Emit the events for a lease that has just switched to another license or server.

@@ -110,12 +110,17 @@ class LeaseContext:
         if record.id in tuple(previous_session.leases.collected_ids):
             target.leases.on_garbage_collected(record.id)
 
+    def may_go_offline(self, record: LeaseRecord) -> bool:
+        """Return whether a lease is allowed any source other than the servers. Reads no files."""
+        return record.accepts_borrowed_seat or self.local_sources.has_files
+
     def switch_to_offline_source(self, record: LeaseRecord, *, allow_borrowed: bool = True) -> None:
         """Switch a lease to a node-locked license, borrowed seat or trial, if one is available.
 
         Call this when the lease has expired, or to upgrade a trial to a newly installed license.
         """
-        has_borrowed_seats = allow_borrowed and self.session.has_servers and has_borrowed_files()
+        may_borrow = allow_borrowed and record.accepts_borrowed_seat and self.session.has_servers
+        has_borrowed_seats = may_borrow and has_borrowed_files()
         if has_borrowed_seats or self.local_sources.has_files:
             # If the process is out of file descriptors, treat these sources as unavailable.
             with suppress(ImportError, OSError):

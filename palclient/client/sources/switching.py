@@ -124,10 +124,8 @@ class OfflineLicenseFallback(_LicenseSourceSwitcher):
 
     def __init__(self, record: LeaseRecord, *, has_borrowed_seats: bool) -> None:
         super().__init__(record)
-        # A lease may use a borrowed seat if its checkout allowed that, or if it already has one.
-        may_borrow = record.may_borrow or bool(record.grant.borrowed_until)
         # Prefer a borrowed seat, because the lease would be invalid while waiting for a server.
-        offline = "prefer" if may_borrow else "never"
+        offline = "prefer" if record.accepts_borrowed_seat else "never"
         self.set_allowed_sources(
             offline, allow_local=record.reacquire, has_borrowed_seats=has_borrowed_seats
         )

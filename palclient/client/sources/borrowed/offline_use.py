@@ -170,8 +170,10 @@ def switch_to_borrowed_seat(session: ClusterSession, record: LeaseRecord) -> Non
         store = lock_matching_seat(session, request, problems=[], exclude=exclude)
         if store is None:
             return
-        events = switch_to_seat(session, record, store)
-        if events is None:  # The lease was checked in concurrently.
+        # The files may have been so slow that the servers are back.
+        is_reclaimed = session.leases.is_server_lease(record.id) and record.is_valid(monotonic())
+        events = None if is_reclaimed else switch_to_seat(session, record, store)
+        if events is None:  # The lease was reclaimed or checked in concurrently.
             store.release()
     session.on_lease_moved(record.id, events or [])
 
