@@ -9,9 +9,11 @@ from typing import TYPE_CHECKING, Protocol
 
 from palclient.client.lease import Lease
 from palclient.dialog.startup import IMPORT_ERRORS, InitialCheckout, log_import_error
+from palclient.errors import LeaseLost
 from palclient.platforms.locks import get_thread_id
 from palclient.product import Product
 from palclient.runtime.signals import postpone_interruptions
+from palclient.translation import translate
 
 if TYPE_CHECKING:
     from palclient.dialog.controller.dialog_controller import DialogController
@@ -42,6 +44,9 @@ class DialogView(Protocol):
 
     def draw(self, title: str, page: Page) -> None:
         """Show this page."""
+
+    def show_message(self, title: str, text: str) -> None:
+        """Show the toolkit's own message box, which needs no imports, until the user closes it."""
 
     def raise_window(self) -> None:
         """Bring the window to the front, if it has appeared."""
@@ -170,6 +175,24 @@ def show_lease(
     create_view: Callable[[], DialogView], lease: Lease, title: str | None, product: Product | None
 ) -> None:
     """Open the license window for ``lease``, or bring it to the front. Return when it closes."""
+    try:
+        _show_lease_window(create_view, lease, title, product)
+    except IMPORT_ERRORS as error:
+        # The outage that cost the seat may also have disconnected the application's share.
+        try:
+            lease.ensure_held()
+        except LeaseLost as loss:
+            log_import_error(error)
+            default_title = translate("License") if product is None else product.name
+            with closing(create_view()) as view:
+                view.show_message(title or default_title, loss.user_message)
+        else:
+            raise
+
+
+def _show_lease_window(
+    create_view: Callable[[], DialogView], lease: Lease, title: str | None, product: Product | None
+) -> None:
     from palclient.dialog.controller.dialog_controller import DialogController
 
     controller = DialogController.for_lease(lease, title, product)

@@ -1,8 +1,12 @@
 """The desktop guide's examples open the modal license window once per loss."""
 
+import os
+import subprocess
+
 import pytest
 
-from tests.support.processes.children import ROOT, PythonProcess
+from tests.support.processes.children import ROOT, WAIT_TIMEOUT_S, PythonProcess
+from tests.support.processes.virtual_screen import screen_with_window_manager
 from tests.system.gui.programs import QT_WATCHER, TK_WATCHER, DialogDriver
 from tools.markdown import blocks
 
@@ -12,6 +16,7 @@ TK_APPLICATION = """
 from palclient.tk import show_license
 lease = acquire(root, "F", ttl=1)
 editor = tk.Text(root)
+root.title("Editor")
 is_editable = lambda: editor["state"] == "normal"
 call_later = root.after
 run = root.mainloop
@@ -19,6 +24,7 @@ run = root.mainloop
 QT_APPLICATION = """
 lease = acquire(window, "F", ttl=1)
 editor = QtWidgets.QPlainTextEdit(window)
+window.setWindowTitle("Editor")
 is_editable = lambda: not editor.isReadOnly()
 call_later = QtCore.QTimer.singleShot
 run = application.exec
@@ -33,6 +39,20 @@ execute_commands()
 print("running", flush=True)
 run()
 """
+OTHER_APPLICATION = "import tkinter; root = tkinter.Tk(); root.title('Mail'); root.mainloop()"
+
+
+@pytest.fixture(scope="module")
+def screen(tmp_path_factory):
+    with screen_with_window_manager(tmp_path_factory.mktemp("openbox")) as environment:
+        yield environment
+
+
+def activate_window(title, environment):
+    """Wait for the window with this title, and give it the keyboard."""
+    search = ["xdotool", "search", "--sync", "--onlyvisible", "--name", f"^{title}$"]
+    command = [*search, "windowactivate", "--sync"]
+    subprocess.run(command, env=os.environ | environment, check=True, timeout=WAIT_TIMEOUT_S)
 
 
 def find_example(text):
@@ -78,3 +98,37 @@ def test_license_window_opens_once_per_lost_seat(toolkit, server, user_environme
         dialog.wait_for_text("has revoked")
         dialog.press_button("Try again")
         dialog.wait_for_value("is_editable()", True)
+
+
+@pytest.mark.parametrize("toolkit", ["Tk", "PySide6"], indirect=True)
+def test_license_window_waits_until_user_returns(toolkit, server, user_environment):
+    environment = user_environment | {"PALCLIENT_SERVERNAME": server.start().servername}
+    with PythonProcess(build_program(toolkit), "{}", environment=environment) as child:
+        dialog = DialogDriver(child, toolkit, user_environment)
+        child.wait_for_line("running")
+        activate_window("Editor", environment)
+        with PythonProcess(OTHER_APPLICATION, environment=environment):
+            activate_window("Mail", environment)
+            remove_seat(server)
+            dialog.wait_for_value("is_editable()", False)
+            child.send_line("call_later(1000, lambda: print('open:', len(dialogs()), flush=True))")
+            assert child.wait_for_line("open:") == "open: 0"
+
+            dialog.press_keys("alt+Tab")
+            dialog.wait_for_text("has revoked")
+
+
+@pytest.mark.parametrize("toolkit", ["Tk", "PySide6"], indirect=True)
+def test_message_box_reports_loss_if_window_cannot_be_imported(toolkit, server, user_environment):
+    environment = user_environment | {"PALCLIENT_SERVERNAME": server.start().servername}
+    with PythonProcess(build_program(toolkit), "{}", environment=environment) as child:
+        dialog = DialogDriver(child, toolkit, user_environment)
+        child.wait_for_line("running")
+        child.send_line("sys.modules['palclient.dialog.controller.dialog_controller'] = None")
+        dialog.wait_for_value("is_editable()", True)
+        remove_seat(server)
+        activate_window("License", environment)
+        message = "application.activeModalWidget().text()"
+        if toolkit == "Tk":
+            message = "root.tk.eval('.__tk__messagebox.msg cget -text')"
+        dialog.wait_for_value(f"'has revoked' in {message}", True)

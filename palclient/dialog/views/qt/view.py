@@ -130,6 +130,16 @@ class QtView:
             self._window.set_logo(page.logo)
         self._window.draw(page)
 
+    def show_message(self, title: str, text: str) -> None:
+        """Show a message box until the user closes it."""
+        box = self._widgets.QMessageBox(self._parent)
+        box.setIcon(self._widgets.QMessageBox.Icon.Warning)
+        box.setWindowTitle(title)
+        box.setText(text)
+        box.setAttribute(self._core.Qt.WidgetAttribute.WA_DeleteOnClose)
+        box.setAttribute(self._core.Qt.WidgetAttribute.WA_QuitOnClose, False)
+        box.exec()
+
     def raise_window(self) -> None:
         """Bring the window to the front, if it has been shown."""
         if self._window is not None and _is_visible(dialog := self._window.dialog):

@@ -99,6 +99,11 @@ class TkView:
             )
         self._window.draw(page)
 
+    def show_message(self, title: str, text: str) -> None:
+        """Show a message box until the user closes it."""
+        options = ("-parent", self._owner, "-icon", "warning", "-title", title, "-message", text)
+        self._owner.tk.call("tk_messageBox", *options)
+
     def raise_window(self) -> None:
         """Bring the window to the front, if it has been shown."""
         if self._window is not None:
