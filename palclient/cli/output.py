@@ -16,6 +16,7 @@ from contextlib import contextmanager, suppress
 from time import monotonic
 from typing import TYPE_CHECKING, TextIO
 
+from palclient.api_phrases import COMMAND_LINE_WORDING
 from palclient.cli.exit_codes import ExitCode, get_exit_code
 from palclient.errors import PalError
 from palclient.platforms.console import enable_escapes, is_closed_pipe
@@ -29,7 +30,9 @@ if TYPE_CHECKING:
 STYLES = {"red": "31", "green": "32", "cyan": "36"}
 # These match Python argument names in messages from the SDK and the fake triad.
 _API_ARGUMENT = re.compile(r"\bargument (servers|ini)=|\b(ttl|heartbeat)_s=")
-_INVALID_ARGUMENT = re.compile(r"\b(for|from_host|ttl|count|heartbeat|app)(?:_s)?(?= must be )")
+_INVALID_ARGUMENT = re.compile(
+    r"\b(for|from_host|ttl|count|heartbeat|app|trial_file)(?:_s)?(?= must be )"
+)
 _REDRAW_INTERVAL_S = 0.1
 _PROGRESS_LINE_WIDTH = 50
 
@@ -269,6 +272,8 @@ def _print(text: str, stream: TextIO | None, end: str = "\n") -> None:
 
 def _replace_api_arguments(text: str) -> str:
     """Replace Python argument names with command-line options, such as ``ini=`` with ``--ini``."""
+    for phrase, wording in COMMAND_LINE_WORDING.items():
+        text = text.replace(phrase, wording)
     text = _INVALID_ARGUMENT.sub(lambda match: f"--{match[1].replace('_', '-')}", text)
     return _API_ARGUMENT.sub(lambda match: f"--{match[1] or f'{match[2]} '}", text)
 

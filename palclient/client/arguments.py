@@ -8,9 +8,11 @@ import socket
 import sys
 from collections.abc import Collection, Iterator
 from contextlib import suppress
+from inspect import iscoroutinefunction
 from pathlib import Path
 from typing import TYPE_CHECKING, TypedDict
 
+from palclient.api_phrases import EACH_PUBLISHER_KEY, NEEDS_PUBLISHER_KEYS, PUBLIC_KEY_ADVICE
 from palclient.core.checkout import CheckoutTimeouts
 from palclient.core.json_fields import MAX_INTEGER
 from palclient.core.protocol import CheckoutRequest, format_id
@@ -18,6 +20,7 @@ from palclient.core.retry import RetryPolicy
 from palclient.errors import ClientClosed, ConfigError
 from palclient.events import Listener
 from palclient.models import Holder
+from palclient.runtime.event_dispatch import warn_about_async_listener
 from palclient.values import Value, as_float, as_int, quoted, replace
 
 if TYPE_CHECKING:
@@ -147,7 +150,7 @@ def check_arguments(
         ),
         limits=CheckoutTimeouts(
             timeout_s=defaults.resolve_timeout(timeout),
-            wait_s=float("inf") if wait is None else check_timeout(wait),
+            wait_s=check_wait(wait),
         ),
         reacquire=check_reacquire(reacquire or defaults.reacquire) == "auto",
         offline=offline,
@@ -207,12 +210,14 @@ def check_listener(on_event: Listener | None) -> Listener | None:
     """Return the listener. Raises ConfigError unless it is callable or None."""
     if on_event is not None and not callable(on_event):
         raise ConfigError(f"on_event must be callable, got {on_event!r}.")
+    if on_event is not None and iscoroutinefunction(on_event):
+        warn_about_async_listener()
     return on_event
 
 
 _KEYS_ADVICE = (
-    "Use the public key printed by palclient license keygen. If you have a PublisherKey, pass"
-    " publisher_keys=[key.public]. Ship only the public key, never the key file."
+    f"Use the public key printed by palclient license keygen.{PUBLIC_KEY_ADVICE}"
+    " Ship only the public key, never the key file."
 )
 
 
@@ -234,7 +239,7 @@ def check_keys(keys: Collection[str]) -> tuple[bytes, ...]:
     for key in keys:
         if not re.fullmatch("[0-9a-fA-F]{64}", str(key)):
             raise ConfigError(
-                f"Each key in publisher_keys must have 64 hexadecimal digits, got {key!r}.",
+                f"{EACH_PUBLISHER_KEY} must have 64 hexadecimal digits, got {key!r}.",
                 advice=_KEYS_ADVICE,
             )
     return tuple(bytes.fromhex(key) for key in keys)
@@ -257,7 +262,7 @@ def check_license_file(
         raise ConfigError(f"{name} must be a path, got {quoted(path)}.")
     if not keys:
         raise ConfigError(
-            f"{name} needs publisher_keys, because without them anyone could forge a license.",
+            f"{name} {NEEDS_PUBLISHER_KEYS}, because without them anyone could forge a license.",
             advice="Pass the public key that matches your license signing key.",
         )
     # Path.expanduser would raise if the user has no home directory.
@@ -270,6 +275,17 @@ def check_timeout(seconds: float) -> float:
     if value is None or not value >= 0:
         raise ConfigError(f"Expected a non-negative number of seconds, got {quoted(seconds)}.")
     return value
+
+
+def check_wait(seconds: float | None) -> float:
+    """Return how long to wait in the queue, where None means forever. Raises ConfigError."""
+    if isinstance(seconds, bool):
+        raise ConfigError(
+            f"Expected a non-negative number of seconds, got {seconds}.",
+            advice="Use wait=None to wait until a seat is free, wait=60 to wait for up to 60"
+            " seconds, or wait=0 not to wait.",
+        )
+    return float("inf") if seconds is None else check_timeout(seconds)
 
 
 def check_ttl(seconds: float) -> float:

@@ -258,6 +258,17 @@ class Acquiring(Coroutine[Any, Any, "AsyncLease"]):
         if self._lease is not None:
             await self._lease.checkin()
 
+    # Hidden from type checkers, so that they report the missing ``await``.
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> object:
+            if not name.startswith("_") and hasattr(AsyncLease, name):
+                raise AttributeError(
+                    f"'Acquiring' object has no attribute {name!r}. To get the lease, put"
+                    " 'await' before the checkout, or use 'async with'."
+                )
+            return object.__getattribute__(self, name)
+
 
 class AsyncLease(BaseLease):
     """A lease on checked-out seats, as returned by an asynchronous checkout.
@@ -326,6 +337,7 @@ class AsyncLease(BaseLease):
             await run(session.checkin_flow(self.id), session.transport)
 
     async def __aenter__(self) -> Self:
+        self._warn_if_checked_in()
         return self
 
     async def __aexit__(self, *_error: object) -> None:

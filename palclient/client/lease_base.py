@@ -8,15 +8,22 @@ from contextlib import contextmanager
 from datetime import date, datetime
 from functools import partial
 from math import inf
+from typing import TYPE_CHECKING
 
+from palclient import logs
 from palclient.client.arguments import (
     CheckoutArguments,
     check_borrow_time,
     check_timeout,
+    check_wait,
     make_closed_error,
     new_checkout_id,
 )
-from palclient.client.connection.error_hints import describe_redirect, mention_ignored_servernames
+from palclient.client.connection.error_hints import (
+    describe_redirect,
+    mention_ignored_servernames,
+    mention_ini_file,
+)
 from palclient.client.lease_finalizer import LeaseFinalizer
 from palclient.client.operations import borrow_flow, return_lease_borrow_flow
 from palclient.client.sessions.record_context import get_lease_context
@@ -30,7 +37,7 @@ from palclient.core.lease_states import LeasePhase
 from palclient.core.lease_table import STALLED_REASON, LeaseRecord, describe_expiry
 from palclient.core.source_policy import NoSeatReason, classify_error
 from palclient.errors import CheckoutDenied, ConfigError, LeaseForked, LeaseLost, TriadUnavailable
-from palclient.models import BorrowedSeat, Endpoint, Grant, LeaseState
+from palclient.models import IDLE_REASON, BorrowedSeat, Endpoint, Grant, LeaseState
 from palclient.platforms.clock import monotonic
 from palclient.values import replace
 
@@ -38,6 +45,8 @@ STALL_ADVICE = (
     "The process was suspended, or a native call held the GIL. Run such calls in a child process,"
     " or use a longer TTL."
 )
+# The names that other libraries use for ``checkin``.
+_CHECKIN_SYNONYMS = frozenset({"release", "close", "aclose", "check_in"})
 
 
 class BaseLease:
@@ -224,6 +233,8 @@ class BaseLease:
         if not cause:
             # The client may be using the wrong servers, so point out any other SERVERNAME settings.
             mention_ignored_servernames(error, loader.config or current_servers.config)
+            if not error.reason.startswith(IDLE_REASON):
+                mention_ini_file(error, current_servers, loader)
 
     def _find_loss_cause(self) -> str:
         """Return the code for ``LeaseLost.cause``, or an empty string if the cause is unknown."""
@@ -323,7 +334,7 @@ class BaseLease:
         default_timeout_s = get_lease_context(record).timeout_s
         limits = CheckoutTimeouts(
             timeout_s=default_timeout_s if timeout is None else check_timeout(timeout),
-            wait_s=inf if wait is None else check_timeout(wait),
+            wait_s=check_wait(wait),
         )
         is_activity_tracked = record.touched_at < inf  # Infinite until the first `touch`.
         if is_activity_tracked:
@@ -368,6 +379,28 @@ class BaseLease:
         self.ensure_held()
         self._session.pool.events.listeners.bind()
         return return_lease_borrow_flow(self._record, self._session.context.policy, timeout_s)
+
+    def _warn_if_checked_in(self) -> None:
+        """Warn when a ``with`` block starts on a lease that has already released its seats."""
+        if self._record.phase is LeasePhase.RETURNED:
+            logs.warn_visibly(
+                ("reused lease", self.feature),
+                "%s: this lease is already checked in, so the with block runs without a seat."
+                " Check out a new lease for each with block.",
+                self.feature,
+            )
+
+    # Hidden from type checkers, so that they report misspelled names.
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str, synonyms: frozenset[str] = _CHECKIN_SYNONYMS) -> object:
+            # A default argument, because module globals may be gone when the interpreter exits.
+            if name in synonyms:
+                raise AttributeError(
+                    f"{type(self).__name__!r} object has no attribute {name!r}. To release the"
+                    " seats, use checkin()."
+                )
+            return object.__getattribute__(self, name)
 
     def __repr__(self) -> str:
         name = type(self).__name__

@@ -13,10 +13,9 @@ import sys
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from functools import partial
-from math import inf
 from typing import TYPE_CHECKING, NamedTuple, TypedDict, Unpack
 
-from palclient.client.arguments import DEFAULT_TIMEOUT_S, check_keys, check_timeout
+from palclient.client.arguments import DEFAULT_TIMEOUT_S, check_keys, check_timeout, check_wait
 from palclient.client.client import Client
 from palclient.client.connection.fingerprints import make_absolute
 from palclient.client.default_clients import (
@@ -83,7 +82,7 @@ def share_lease(
     """Return a handle to the process's shared lease of a feature, checking one out if needed."""
     limits = CheckoutTimeouts(
         timeout_s=check_timeout(DEFAULT_TIMEOUT_S if timeout is None else timeout),
-        wait_s=inf if wait is None else check_timeout(wait),
+        wait_s=check_wait(wait),
     )
     if isinstance(publisher_keys, Iterator):
         publisher_keys = [public_key.hex() for public_key in check_keys(publisher_keys)]

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import cast
 
+from palclient.api_phrases import INI_ADVICE
 from palclient.config.model import (
     APPLICATION_DIRECTORY,
     EMPTY_SERVERNAME,
@@ -45,6 +46,7 @@ from palclient.formats.proxy_settings import read_proxy_settings
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
 from palclient.text.excerpt import format_excerpt
+from palclient.text.source import REMOVE_TXT_ADVICE, find_hidden_txt
 from palclient.values import quoted, replace
 
 APP = "palclient"
@@ -384,6 +386,7 @@ def _search_directories(
     """
     first_error: IniError | None = None
     empty_documents: list[IniDocument] = []
+    missing_paths: list[str] = []
     ignored: list[str] = []
     servername_warnings: list[str] = []
     skipped: dict[str, str] = {}
@@ -391,6 +394,7 @@ def _search_directories(
         place = f"{description}: {path}"
         document = _read_if_exists(path, place, trail)
         if document is None:
+            missing_paths.append(path)
             continue
         if has_empty_servername(document):
             empty_documents.append(document)
@@ -413,15 +417,19 @@ def _search_directories(
         )
         first_error = first_error or make_missing_servername_error(document)
         trail.append(SearchStep(place=place, found="has no SERVERNAME"))
+    txt_hints = [
+        f"Found {txt_path}. {REMOVE_TXT_ADVICE}"
+        for txt_path in filter(None, map(find_hidden_txt, missing_paths))
+    ]
     if empty_documents:
         try:
             empty_documents[0].servername()
         except ConfigError as error:
-            advice = [*servername_warnings, error.advice, _format_search_trail(trail)]
+            advice = [*txt_hints, *servername_warnings, error.advice, _format_search_trail(trail)]
             error.advice = "\n".join(advice)
             error.reason = "no-server"
             raise
-    raise _make_not_found_error(names, trail, skipped, first_error)
+    raise _make_not_found_error(names, trail, skipped, first_error, txt_hints)
 
 
 def _make_not_found_error(
@@ -429,6 +437,7 @@ def _make_not_found_error(
     trail: list[SearchStep],
     skipped: dict[str, str],
     file_error: IniError | None,
+    txt_hints: list[str],
 ) -> ConfigError:
     """Build the error for a search that found no SERVERNAME, listing the locations searched.
 
@@ -442,7 +451,7 @@ def _make_not_found_error(
             advice=f"Set SERVERNAME in one of these files, or set {SERVERS.variable}.",
         )
     if file_error is not None:
-        file_error.advice = f"{file_error.advice}\n{_format_search_trail(trail)}"
+        file_error.advice = "\n".join([*txt_hints, file_error.advice, _format_search_trail(trail)])
         file_error.reason = "no-server"
         return file_error
     advice = (
@@ -453,9 +462,13 @@ def _make_not_found_error(
     )
     # A notebook has no application directory, so its user may expect the working directory.
     if local_file := next(filter(os.path.isfile, names), None):
+        advice += f'\nThe working directory {INI_ADVICE}"{local_file}" to use its file.'
+    elif not txt_hints and (txt_file := next(filter(None, map(find_hidden_txt, names)), None)):
         advice += (
-            f'\nThe working directory is not searched: pass ini="{local_file}" to use its file.'
+            f"\nFound {txt_file} in the working directory, which is not searched."
+            f" {REMOVE_TXT_ADVICE} Then move it to one of these directories."
         )
+    advice = "\n".join([*txt_hints, advice])
     return ConfigError("SERVERNAME is not set.", reason="no-server", advice=advice)
 
 

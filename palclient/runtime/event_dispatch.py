@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from inspect import iscoroutine, iscoroutinefunction
 from typing import Protocol
 
 from palclient import logs
 from palclient.core.renewal import IDLE_TIMEOUT_S
-from palclient.events import Event, Listener
+from palclient.events import Acquired, Event, Listener
 from palclient.platforms.locks import new_lock
 
 # When the queue is full, the oldest event is dropped.
@@ -139,12 +140,27 @@ def deduplicate(listeners: Iterable[Listener | None]) -> Iterable[Listener]:
     }.values()
 
 
+def warn_about_async_listener() -> None:
+    """Warn that an ``on_event`` callback creates coroutines, which nothing awaits."""
+    logs.warn_visibly(
+        "async on_event",
+        "on_event is an async function, so it never runs. Pass a regular function, which can"
+        " schedule the coroutine with asyncio.run_coroutine_threadsafe().",
+    )
+
+
 def call_listener(
-    listener: Listener, event: Event, exception_type: type[BaseException] = Exception
+    listener: Callable[[Event], object],
+    event: Event,
+    exception_type: type[BaseException] = Exception,
 ) -> None:
     """Call a listener, and report any ``exception_type`` it raises instead of propagating it."""
     try:
-        listener(event)
+        result = listener(event)
+        # Argument validation cannot see an async function behind a wrapper, such as a lambda.
+        is_wrapped_async = iscoroutine(result) and not iscoroutinefunction(listener)
+        if is_wrapped_async and isinstance(event, Acquired):
+            warn_about_async_listener()
     except exception_type as error:
         # A bug in the application's callback must not affect its leases.
         event_name = type(event).__name__

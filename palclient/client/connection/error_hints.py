@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from palclient.api_phrases import AFTER_REFRESH
 from palclient.client.connection.config_loader import ConfigLoader
 from palclient.client.connection.route import LicenseServerRoute
 from palclient.config import Config, find_site_config
@@ -49,6 +50,7 @@ def add_error_hints(error: PalError, route: LicenseServerRoute, loader: ConfigLo
         if isinstance(error, NoServerReachable) and route.config.proxy.hint:
             error.advice += f" {route.config.proxy.hint}"
         mention_ignored_servernames(error, config)
+        mention_ini_file(error, route, loader)
     elif isinstance(error, SeatsTaken):
         _add_held_seats_hint(error, route.tracker.topology.cluster)
     elif isinstance(error, CheckoutDenied):
@@ -67,6 +69,16 @@ def mention_ignored_servernames(error: PalError, config: Config) -> None:
     missing = [warning for warning in config.servername_warnings if warning not in error.advice]
     if missing:
         error.advice = "\n".join([*missing, error.advice]).rstrip()
+
+
+def mention_ini_file(error: PalError, route: LicenseServerRoute, loader: ConfigLoader) -> None:
+    """Name the INI file that lists the servers that failed, unless the advice already does."""
+    # Clients with different files can share a route, so its own configuration is only a fallback.
+    config = loader.config or route.config
+    lists_failed_servers = config.servername == route.config.servername
+    is_from_file = config.path is not None and config.path in config.source
+    if lists_failed_servers and is_from_file and str(config.path) not in error.advice:
+        error.advice = f"{error.advice}\nSERVERNAME was read from {config.path}.".lstrip()
 
 
 def describe_redirect(
@@ -95,7 +107,7 @@ def describe_redirect(
             f" {config.servername}, but the request to it failed: {detail}\n"
         )
     if decide_redirect(current, route, RedirectTrigger.FAILURE) is RedirectAction.REFUSE_DOWNGRADE:
-        detail = "The new settings disable TLS, so they apply only after refresh() or a restart"
+        detail = f"The new settings disable TLS, so they apply only {AFTER_REFRESH}"
     elif detail is None and probe is not None:
         detail = probe.error or "However, this seat was granted by the previous servers"
     detail = detail or "No master has responded there either"

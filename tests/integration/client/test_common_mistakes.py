@@ -1,0 +1,123 @@
+"""A newcomer's mistake results in a message that says what to change."""
+
+import asyncio
+import sys
+from contextlib import closing
+
+import pytest
+
+import palclient
+from palclient import Client, ConfigError, LeaseLost, TriadUnavailable
+from palclient.cli import main
+from palclient.client.shared_lease import release_unused_seats
+from tests.support.fixtures.user_settings import write_ini_file
+from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess
+
+pytestmark = pytest.mark.usefixtures("settings_environ")
+
+SERVERS = "27000@127.0.0.1"  # Never contacted.
+ASYNC_LISTENER = """
+import asyncio, sys, palclient
+async def handle(event): ...
+async def main():
+    async with palclient.acheckout("F", servers=sys.argv[1], on_event={}):
+        await asyncio.sleep(0)
+asyncio.run(main())
+"""
+
+
+@pytest.mark.parametrize(
+    "listener, warning_count",
+    [
+        ("handle", 1),
+        ("lambda event: handle(event)", 1),
+        ("lambda event: asyncio.create_task(handle(event))", 0),
+    ],
+)
+def test_async_listener_warns(server, listener, warning_count):
+    with PythonProcess(ASYNC_LISTENER.format(listener), server.start().servername) as child:
+        assert child.wait_for_exit() == 0
+        assert child.stderr.count("on_event is an async function") == warning_count
+
+
+@pytest.mark.parametrize("check_out", [palclient.checkout, palclient.seat])
+def test_second_with_block_warns(server, caplog, check_out):
+    with check_out("F", servers=server.start().servername) as lease:
+        assert "without a seat" not in caplog.text
+    with lease:
+        assert "without a seat" in caplog.text
+    release_unused_seats()
+
+
+def test_second_async_with_block_warns(server, caplog):
+    async def enter_twice():
+        lease = await palclient.acheckout("F", servers=server.start().servername)
+        async with lease:
+            assert "without a seat" not in caplog.text
+        async with lease:
+            assert "without a seat" in caplog.text
+
+    asyncio.run(enter_twice())
+
+
+@pytest.mark.parametrize("check_out", [palclient.checkout, palclient.seat])
+def test_boolean_wait_suggests_none(check_out):
+    with pytest.raises(ConfigError, match="Use wait=None"):
+        check_out("F", servers=SERVERS, wait=True)
+
+
+def test_release_suggests_checkin(server):
+    with palclient.checkout("F", servers=server.start().servername) as lease:
+        with pytest.raises(AttributeError, match="use checkin"):
+            lease.release()
+        with pytest.raises(AttributeError, match=r"no attribute 'other'$"):
+            lease.other()
+
+
+def test_unawaited_checkout_suggests_await():
+    acquiring = palclient.acheckout("F", servers=SERVERS)
+    with closing(acquiring), pytest.raises(AttributeError, match="put 'await' before"):
+        acquiring.ensure_held()
+
+
+@pytest.mark.parametrize("directory", ["site", "working"])
+def test_ini_file_with_txt_extension_is_pointed_out(tmp_path, monkeypatch, directory):
+    ini = write_ini_file(tmp_path / directory, b"")
+    ini.rename(f"{ini}.txt")
+    monkeypatch.chdir(ini.parent if directory == "working" else tmp_path)
+    with pytest.raises(ConfigError, match=r"Found .*\.ini\.txt.* Remove \.txt"):
+        palclient.find_servername()
+
+
+def test_outage_errors_name_ini_file(server, tmp_path):
+    content = f"[License]\nSERVERNAME={server.start().servername}\n"
+    ini = write_ini_file(tmp_path / "site", content.encode())
+    with Client() as client:
+        lease = client.checkout("F", ttl=1)
+        server.kill()
+        with pytest.raises(TriadUnavailable) as outage:
+            client.checkout("F", timeout=0)
+        lease.wait_lost(WAIT_TIMEOUT_S)
+        with pytest.raises(LeaseLost) as loss:
+            lease.ensure_held()
+    assert f"SERVERNAME was read from {ini}." in outage.value.advice
+    assert f"SERVERNAME was read from {ini}." in loss.value.advice
+
+
+@pytest.mark.parametrize(
+    "command, advice",
+    [
+        ("status", "pass --ini "),
+        ("status --json", "pass --ini "),
+        ("exec --publisher-key ab F", "Each --publisher-key must"),
+        ("exec --trial-file trial.lic F", "--trial-file needs --publisher-key"),
+    ],
+)
+def test_command_line_advises_options(tmp_path, monkeypatch, capsys, command, advice):
+    monkeypatch.chdir(write_ini_file(tmp_path / "working", b"").parent)
+    program = [sys.executable] if command.startswith("exec") else []
+    assert main([*command.split(), *program]) != 0
+    output = "".join(capsys.readouterr())
+    assert advice in output
+    assert "ini=" not in output
+    assert "publisher_keys" not in output
