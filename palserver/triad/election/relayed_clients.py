@@ -11,7 +11,6 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import NamedTuple
 
 from palserver.model.requests import Checkout, Renew
@@ -58,13 +57,13 @@ class RelayRecord(NamedTuple):
     is_overload: bool
 
 
-@dataclass(slots=True)
 class RelayedMachine:
     """A machine's last distinct request, their number, and when one last could strand it."""
 
-    last: RelayRecord
-    request_count: int = 1
-    stranded_at: float = LONG_AGO
+    def __init__(self, record: RelayRecord) -> None:
+        self.last = record
+        self.request_count = 1
+        self.stranded_at = LONG_AGO
 
 
 def get_request_id(request: Checkout | Renew) -> str:

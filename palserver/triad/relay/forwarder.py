@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from dataclasses import dataclass, field
 
 from palserver import clock
 from palserver.licensing.tracking.queue import QUEUED_PREFIX
@@ -51,7 +50,6 @@ def may_sign_for(
     return not would_sign or not set(local.publisher_keys).isdisjoint(master.publisher_keys)
 
 
-@dataclass(eq=False, slots=True, kw_only=True)
 class PendingRelay:
     """A long poll whose client has asked for a relay.
 
@@ -63,18 +61,28 @@ class PendingRelay:
         timer: Queues the request, first after the client's delay and then if no response arrives.
     """
 
-    request: Request
-    raw: RawRequest
-    future: ResponseFuture
-    term: int
-    lists_master: bool
-    signing_license: str
-    received_at: float
-    late_at: float = LONG_AGO
-    id: str = field(default_factory=lambda: secrets.token_hex(8))
-    send_count: int = 0
-    slots: int = 0
-    timer: asyncio.Handle | None = None
+    def __init__(
+        self,
+        request: Request,
+        raw: RawRequest,
+        future: ResponseFuture,
+        *,
+        term: int,
+        lists_master: bool,
+        signing_license: str,
+    ) -> None:
+        self.request = request
+        self.raw = raw
+        self.future = future
+        self.term = term
+        self.lists_master = lists_master
+        self.signing_license = signing_license
+        self.id = secrets.token_hex(8)
+        self.received_at = clock.elapsed_s()
+        self.late_at = LONG_AGO
+        self.send_count = 0
+        self.slots = 0
+        self.timer: asyncio.Handle | None = None
 
 
 class RequestForwarder:
@@ -133,7 +141,6 @@ class RequestForwarder:
             term=header.term,
             lists_master=lists_master,
             signing_license=self._store.local.signing_license,
-            received_at=clock.elapsed_s(),
         )
         if self.find_master(request, raw.headers, header.term):
             relay.late_at = relay.received_at + header.delay_s + LATE_AFTER_S

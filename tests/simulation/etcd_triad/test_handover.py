@@ -6,6 +6,7 @@ clients do not ask for a relay, like those of 0.9.0.
 
 from contextlib import ExitStack
 from dataclasses import replace
+from datetime import UTC, datetime
 from functools import partial
 from itertools import cycle
 from unittest.mock import patch
@@ -212,7 +213,7 @@ def test_blocked_renewal_causes_handover(triad):
     holder = triad.add_client()
     assert triad.checkout(holder)
     triad.block(triad.primary, holder)
-    triad.advance(50)  # The renewal is due after 40 s.
+    triad.advance(53)  # The renewal is due after up to 40 s, and is stranded 10 s later.
     assert triad.new_masters == ["secondary"]
     assert triad.lost_leases == []
 
@@ -236,6 +237,23 @@ def test_primary_fails_back_after_one_minute_if_client_reached_it(triad):
     triad.advance(10)
     assert triad.new_masters == ["secondary", "primary"]
     assert triad.states() == ["master", "standby", "standby"]
+
+
+def test_primary_reports_standby_while_its_failback_is_delayed(triad):
+    for _ in range(2):  # The second failback is delayed by four minutes.
+        triad.force_handover_from(triad.primary)
+        stepped_aside_s = triad.primary.wall_s()
+        triad.advance(62)
+        assert triad.states()[0] == "starting"
+        assert triad.checkout(triad.add_client())
+        triad.advance(3)
+    assert triad.states() == ["standby", "master", "standby"]
+    record = triad.primary.node.store.cluster.local
+    assert not record.is_ready
+    assert record.stepped_aside_term
+    assert record.earliest_return_s == pytest.approx(stepped_aside_s + 240, abs=2)
+    time = f"{datetime.fromtimestamp(record.earliest_return_s, UTC):%Y-%m-%d %H:%M:%S} UTC"
+    assert time in " ".join(triad_control.get_warnings(triad.tertiary))
 
 
 def test_old_master_becomes_standby_without_client_contact(make_triad):

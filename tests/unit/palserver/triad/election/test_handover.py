@@ -97,3 +97,18 @@ def test_master_stays_while_elections_are_blocked():
     policy = HandoverPolicy()
     poll_as_master(policy, range(20), can_elect=False)
     assert not policy.stepped_aside_term
+
+
+def test_master_with_no_step_aside_logs_ignored_clients_once_a_minute(caplog):
+    policy = HandoverPolicy()
+    policy.is_enabled = False
+    poll_as_master(policy, range(100))
+    assert not policy.stepped_aside_term
+    assert caplog.text.count("pc1") == 2
+
+
+def test_clients_are_not_logged_as_ignored_before_handover(caplog):
+    policy = HandoverPolicy()
+    poll_as_master(policy, range(10))
+    assert policy.stepped_aside_term
+    assert "Ignoring" not in caplog.text
