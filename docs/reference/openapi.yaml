@@ -48,6 +48,7 @@ paths:
       - {$ref: "#/components/parameters/Id"}
       - {$ref: "#/components/parameters/Prefer"}
       - {$ref: "#/components/parameters/AfterTerm"}
+      - {$ref: "#/components/parameters/Relay"}
     put:
       tags: [master]
       operationId: takeSeats
@@ -166,6 +167,7 @@ paths:
       - {$ref: "#/components/parameters/Id"}
       - {$ref: "#/components/parameters/Prefer"}
       - {$ref: "#/components/parameters/AfterTerm"}
+      - {$ref: "#/components/parameters/Relay"}
     put:
       tags: [master]
       operationId: borrowSeats
@@ -265,6 +267,7 @@ paths:
     parameters:
       - {$ref: "#/components/parameters/Prefer"}
       - {$ref: "#/components/parameters/AfterTerm"}
+      - {$ref: "#/components/parameters/Relay"}
     post:
       tags: [master]
       operationId: renewLeases
@@ -290,6 +293,7 @@ paths:
     parameters:
       - {$ref: "#/components/parameters/Prefer"}
       - {$ref: "#/components/parameters/AfterTerm"}
+      - {$ref: "#/components/parameters/Relay"}
     post:
       tags: [master]
       operationId: returnMany
@@ -321,6 +325,7 @@ paths:
     parameters:
       - {$ref: "#/components/parameters/Prefer"}
       - {$ref: "#/components/parameters/AfterTerm"}
+      - {$ref: "#/components/parameters/Relay"}
     get:
       tags: [master]
       operationId: getUsage
@@ -378,6 +383,14 @@ components:
         minimum: 0
         maximum: 9007199254740992
         default: 0
+    Relay:
+      name: Relay
+      in: header
+      description: |
+        Asks a standby to relay a long poll to the master of `term` after `after` milliseconds. Other
+        values are ignored.
+      schema: {type: string}
+      example: term=7, after=700
     After:
       name: after
       in: query
@@ -604,6 +617,16 @@ components:
           description: The permanent cluster ID, shared by all nodes.
           minLength: 1
         term: {$ref: "#/components/schemas/Number"}
+        relays_to:
+          type: object
+          description: The master to which this standby can relay the request.
+          required: [node, role]
+          properties:
+            node: {type: string}
+            role: {$ref: "#/components/schemas/Role"}
+        relayed:
+          type: boolean
+          description: Whether this is the master's response, relayed by a standby.
 
     Status:
       allOf:
