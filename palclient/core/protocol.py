@@ -431,13 +431,15 @@ class LongPoll(Value):
 
     The master's term must be above ``after_term``. The node waits at most ``wait_s``, a whole
     number of seconds up to ``MAX_LONG_POLL_S``. Unless ``relay_term`` is 0, the node also relays
-    the request to the master of that term after ``relay_after_s``.
+    the request to the master of that term after ``relay_after_s``. ``is_relay_cached`` means that
+    the client has skipped the master.
     """
 
     wait_s: int
     after_term: int
     relay_term: int = 0
     relay_after_s: float = 0.0
+    is_relay_cached: bool = False
 
 
 _TO_JSON = json.JSONEncoder(separators=(",", ":")).encode
@@ -455,7 +457,8 @@ def encode(request: Request, long_poll: LongPoll | None = None) -> HttpRequest:
         )
         if long_poll.relay_term:
             after_ms = round(1000 * long_poll.relay_after_s)
-            headers += (("Relay", f"term={long_poll.relay_term}, after={after_ms}"),)
+            flags = ", cached" if long_poll.is_relay_cached else ""
+            headers += (("Relay", f"term={long_poll.relay_term}, after={after_ms}{flags}"),)
     return HttpRequest(
         method=method, target=target, body=content, headers=headers, features=request.features
     )

@@ -27,6 +27,8 @@ from palclient.values import replace
 # How long the master may take. With the tertiary's delay, a request takes under a second longer.
 MASTER_GRACE_S = 0.7
 TERTIARY_DELAY_S = 0.2
+# Nobody waits for a renewal, so it can afford to connect to a distant master.
+RENEWAL_GRACE_S = 1.0
 # The grace period if the likeliest master refuses connections, but another node could be master.
 UNCERTAIN_GRACE_S = 0.1
 # Replaces a renewal's long stagger once the master is known to be unreachable.
@@ -72,10 +74,13 @@ class RelayPlanner:
         self.first_choice: int | None = None
         self._tracker = context.tracker
         self._had_master = topology.master is not None
-        self._grace_s = min(MASTER_GRACE_S, (context.ttl_s or inf) / 24, (deadline - now) / 4)
+        max_grace_s = RENEWAL_GRACE_S if isinstance(request, RenewRequest) else MASTER_GRACE_S
+        self._grace_s = min(max_grace_s, (context.ttl_s or inf) / 24, (deadline - now) / 4)
         self._grace_ends_at = inf
         self._term = topology.term
         self._offering_node: int | None = None
+        self._started_at = now
+        self._attempted_at: dict[int, float] = {}
         self._failed_at: dict[int, float] = {}  # When a new connection that then failed was begun.
         self._skipped_master_since: float | None = None
         if self.known and _may_skip_master(request, now - self.known.master_tried_at):
@@ -90,22 +95,37 @@ class RelayPlanner:
         nodes = (node for node in first if node is not None)
         return tuple(dict.fromkeys([*nodes, *topology.attempt_order]))
 
+    @property
+    def is_confirmed(self) -> bool:
+        """Whether another search has found the master unreachable since this one began."""
+        relay = self._tracker.topology.relay
+        return relay is not None and relay.master_tried_at > self._started_at
+
+    def record_attempt(self, node: int, now: float) -> None:
+        """Record that an attempt has begun."""
+        self._attempted_at[node] = now
+
     def record_failure(self, node: int, started_at: float) -> None:
         """Record that an attempt on a new connection has failed."""
         self._failed_at[node] = started_at
         if node == self.first_choice:
             self.first_choice = None
 
-    def record_reply(self, node: int, sender: NodeInfo, now: float) -> list[int]:
+    def record_reply(self, attempt: RequestAttempt, sender: NodeInfo, now: float) -> list[int]:
         """Record a reply of the current term. Return the nodes whose failures predate its offer."""
+        node = attempt.pending.node
+        was_asked = attempt.long_poll is not None and attempt.long_poll.relay_term == sender.term
         self._failed_at.pop(node, None)
+        if was_asked and node == self.first_choice:
+            self.first_choice = None
         if self.offer and self.offer.term != sender.term:
             self.offer = None
             self.first_choice = None
         if sender.relays_to is None:
             return []
         self.offer = sender
-        self._offering_node = node
+        if not was_asked:
+            self._offering_node = node
         if sender.is_relayed:
             self.first_choice = node
         if sender.term == self._term:
@@ -113,9 +133,12 @@ class RelayPlanner:
         self._term = sender.term
         self._grace_ends_at = inf
         self._skipped_master_since = None
+        if attempt.long_poll and now > attempt.started_at + self._grace_s:
+            self._attempted_at.clear()  # The master has only just been elected.
         outdated = [other for other, at in self._failed_at.items() if at < now - MAX_FAILURE_AGE_S]
         for other in outdated:
             del self._failed_at[other]
+            self._attempted_at.pop(other, None)
         return outdated
 
     def get_master_tried_at(self, now: float) -> float:
@@ -160,18 +183,25 @@ class RelayPlanner:
         elif masters and len(roles) >= len(ROLES):
             after_term = max(after_term, term)
         delay_s = 0.0
-        if node != self.first_choice:
+        if node != self.first_choice and not self.is_confirmed:
             delay_s = self._get_grace_s([other for other in masters if other != node], now)
             has_rival = len(roles) - len(self._failed_at) > 1
             if has_rival and (roles[node] is Role.TERTIARY or self.first_choice is not None):
-                delay_s += min(TERTIARY_DELAY_S, self._grace_s)
-        return replace(long_poll, after_term=after_term, relay_term=term, relay_after_s=delay_s)
+                delay_s += TERTIARY_DELAY_S * min(1, self._grace_s / MASTER_GRACE_S)
+        return replace(
+            long_poll,
+            after_term=after_term,
+            relay_term=term,
+            relay_after_s=delay_s,
+            is_relay_cached=self._skipped_master_since is not None,
+        )
 
     def _get_grace_s(self, masters: Sequence[int], now: float) -> float:
         """Return how much longer the possible masters may take to respond directly."""
         if self._failed_at.keys() >= set(masters):
             return 0.0
-        self._grace_ends_at = min(self._grace_ends_at, now + self._grace_s)
+        tried_at = max(self._attempted_at.get(node, now) for node in masters)
+        self._grace_ends_at = min(self._grace_ends_at, tried_at + self._grace_s)
         grace_s = max(0.0, self._grace_ends_at - now)
         return min(grace_s, UNCERTAIN_GRACE_S) if masters[0] in self._failed_at else grace_s
 

@@ -201,6 +201,7 @@ class MasterSearch:
         A node that already has a request in flight is skipped.
         """
         self._suspect_slow_master(now)
+        self._hurry_delayed_relays(now)
         to_start = self.unsent_poll_requests
         self.unsent_poll_requests = []
         if now < self.deadline:
@@ -247,6 +248,18 @@ class MasterSearch:
             if self._is_slow(attempt, now):
                 self._mark_master_failed(attempt.master_term)
 
+    def _hurry_delayed_relays(self, now: float) -> None:
+        """Resend overdue requests for a relay without their delay, once it is known to be futile.
+
+        Long polls share a few threads, so many concurrent ones would wait out their delays in turn.
+        """
+        for attempt in list(self.in_flight.values()) if self.relay.is_confirmed else ():
+            delay_s = attempt.long_poll.relay_after_s if attempt.long_poll else 0.0
+            if 0 < delay_s < now - attempt.started_at:
+                self.may_have_been_executed = True
+                self._cancel_other_ports(attempt.pending.node)
+                self.schedule.retry_at(attempt.pending.node, now)
+
     def _start_attempt(self, node: int, now: float) -> list[PendingRequest]:
         """Build and track the HTTP requests for one attempt on ``node``, one per possible port."""
         topology = self.context.tracker.topology
@@ -282,6 +295,7 @@ class MasterSearch:
                 master_term=master_term,
             )
         self._schedule_after_attempt(node, now)
+        self.relay.record_attempt(node, now)
         return pending_requests
 
     def _schedule_after_attempt(self, node: int, now: float) -> None:
@@ -542,7 +556,7 @@ class MasterSearch:
         state.is_term_current = is_current(topology, reply)
         state.is_stale_master = bool(reply.is_master) and not reply.sender.is_relayed
         if state.is_term_current:
-            for node in self.relay.record_reply(index, reply.sender, now):
+            for node in self.relay.record_reply(attempt, reply.sender, now):
                 if node in self._list_possible_masters():
                     self.schedule.expedite(node, now)
         if state.is_stale_master:
@@ -573,7 +587,9 @@ class MasterSearch:
         ):
             self.nodes[node].offer_term = sender.term
             untried = [
-                other for other in self._list_possible_masters() if not self.nodes[other].failures
+                other
+                for other in self._list_possible_masters()
+                if not (self.nodes[other].failures or self._has_request_in_flight(other))
             ]
             self.schedule.retry_at(node, now + len(untried) * self._relay_stagger_s)
 

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from palserver.wire.codec import Headers
 
-_match_header = re.compile(rb"\s*term=([0-9]{1,16})\s*,\s*after=([0-9]{1,5})\s*(?:,.*)?").fullmatch
+_match_header = re.compile(rb"\s*term=([0-9]{1,16})\s*,\s*after=([0-9]{1,5})\s*(,.*)?").fullmatch
 
 
 class RawRequest(NamedTuple):
@@ -22,13 +22,20 @@ class RawRequest(NamedTuple):
 
 
 class RelayHeader(NamedTuple):
-    """Permission to relay a request to the master of ``term``, once ``delay_s`` has passed."""
+    """Permission to relay a request to the master of ``term``, once ``delay_s`` has passed.
+
+    ``is_cached`` means that the client has not tried the master for this request.
+    """
 
     term: int
     delay_s: float
+    is_cached: bool
 
 
 def parse_relay_header(headers: Headers) -> RelayHeader | None:
-    """Parse ``Relay: term=N, after=MILLISECONDS``. Like older servers, ignore any other value."""
+    """Parse ``Relay: term=N, after=MS[, cached]``. Like older servers, ignore any other value."""
     match = _match_header(dict(headers).get(b"relay", b""))
-    return RelayHeader(int(match[1]), int(match[2]) / 1000) if match else None
+    if not match:
+        return None
+    flags = map(bytes.strip, (match[3] or b"").split(b","))
+    return RelayHeader(int(match[1]), int(match[2]) / 1000, b"cached" in flags)

@@ -14,11 +14,14 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from palserver.model.requests import Checkout, Renew
-from palserver.model.timing import LONG_AGO
+from palserver.model.timing import LONG_AGO, NEVER
 from palserver.triad.election.roster import ClusterState
 from palserver.triad.election.stranded_clients import MAX_REPORTED_CLIENTS
 
 MIN_STRANDED_MACHINES = 5
+
+MIN_FAULT_DURATION_S = 3.0
+"""A relayed client stops trying the master, so only a later request shows that a fault persists."""
 
 MIN_REQUESTS_TO_WARN = 2
 """One request is relayed whenever a router forgets a connection."""
@@ -45,7 +48,8 @@ class RelayRecord(NamedTuple):
 
     Attributes:
         standby: The name of the server that relayed it.
-        may_strand: Whether the client lists the master, and reaches the other candidate.
+        lists_master: False if the client lists only one server.
+        may_strand: Whether the client has just tried the master, and reaches the other candidate.
         is_overload: Whether the master was too busy to accept it, or new connections.
     """
 
@@ -53,16 +57,18 @@ class RelayRecord(NamedTuple):
     request_id: str
     standby: str
     received_at: float
+    lists_master: bool
     may_strand: bool
     is_overload: bool
 
 
 class RelayedMachine:
-    """A machine's last distinct request, their number, and when one last could strand it."""
+    """A machine's last distinct request, their number, and when it failed to reach the master."""
 
     def __init__(self, record: RelayRecord) -> None:
         self.last = record
         self.request_count = 1
+        self.first_stranded_at = NEVER
         self.stranded_at = LONG_AGO
 
 
@@ -101,8 +107,9 @@ class RelayedClientTracker:
         self._last_direct_at = now
 
     def record_contact(self, client: str) -> None:
-        """Record that a machine can connect again."""
-        self._machines.pop(client, None)
+        """Record that a machine can connect. An application that lists one server stays relayed."""
+        if (machine := self._machines.get(client)) and machine.last.lists_master:
+            del self._machines[client]
 
     def record_relay(self, record: RelayRecord) -> None:
         """Record a relayed request, to be assessed by `review`."""
@@ -122,7 +129,9 @@ class RelayedClientTracker:
         blocked = [name for name, machine in machines.items() if machine.stranded_at > now - ttl_s]
         is_idle = now >= self._last_direct_at + ttl_s
         is_widespread = is_idle or len(blocked) >= MIN_STRANDED_MACHINES
-        is_ongoing = any(machines[name].stranded_at > now - REPORT_DURATION_S for name in blocked)
+        first_at = min((machines[name].first_stranded_at for name in blocked), default=NEVER)
+        last_at = max((machines[name].stranded_at for name in blocked), default=LONG_AGO)
+        is_ongoing = last_at >= max(first_at + MIN_FAULT_DURATION_S, now - REPORT_DURATION_S)
         self.stranded = blocked[:MAX_REPORTED_CLIENTS] if is_widespread and is_ongoing else []
 
     def _assess(self, record: RelayRecord, copy_interval_s: float) -> None:
@@ -143,7 +152,8 @@ class RelayedClientTracker:
         elif machine.last.request_id != request_id or machine.last.received_at <= copies_since:
             machine.last = record
             machine.request_count += 1
-        if record.may_strand:
+        if record.lists_master and record.may_strand:
+            machine.first_stranded_at = min(machine.first_stranded_at, record.received_at)
             machine.stranded_at = record.received_at
 
     def _expire(self, ttl_s: float, now: float) -> None:

@@ -36,6 +36,7 @@ class RelayedRequest(NamedTuple):
         body: The bytes of the body, decoded as Latin-1.
         waited_s: How long the standby had held the request.
         lists_master: False if the client lists only one server, and so must not cause a handover.
+        is_cached: Whether the client went straight to a relay that it remembers.
         key_proof: See `prove_access_key`. Empty if the request has no access key, or needs none.
         signing_license: For a checkout, the digest of the license with which the standby signs.
     """
@@ -48,6 +49,7 @@ class RelayedRequest(NamedTuple):
     waited_s: float = 0.0
     uses_tls: bool = False
     lists_master: bool = True
+    is_cached: bool = False
     key_proof: str = ""
     signing_license: str = ""
 

@@ -116,6 +116,7 @@ class RelayExecutor:
         if node.files.tls and not message.uses_tls:
             node.plaintext_clients.add_relayed(client, message.address)
         successor = store.cluster.other_candidate
+        is_from_successor = successor is not None and successor.server == sender
         was_shed = response.status == HTTPStatus.SERVICE_UNAVAILABLE
         store.relayed_clients.record_relay(
             RelayRecord(
@@ -123,7 +124,8 @@ class RelayExecutor:
                 request_id=get_request_id(request),
                 standby=store.server_names.get(sender, sender),
                 received_at=received_at,
-                may_strand=bool(message.lists_master and successor and successor.server == sender),
+                lists_master=message.lists_master,
+                may_strand=is_from_successor and not message.is_cached,
                 is_overload=was_shed or node.admission.is_congested,
             )
         )

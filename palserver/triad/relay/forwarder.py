@@ -67,14 +67,15 @@ class PendingRelay:
         raw: RawRequest,
         future: ResponseFuture,
         *,
-        term: int,
+        header: RelayHeader,
         lists_master: bool,
         signing_license: str,
     ) -> None:
         self.request = request
         self.raw = raw
         self.future = future
-        self.term = term
+        self.term = header.term
+        self.is_cached = header.is_cached
         self.lists_master = lists_master
         self.signing_license = signing_license
         self.id = secrets.token_hex(8)
@@ -138,7 +139,7 @@ class RequestForwarder:
             request=request,
             raw=raw,
             future=future,
-            term=header.term,
+            header=header,
             lists_master=lists_master,
             signing_license=self._store.local.signing_license,
         )
@@ -194,6 +195,7 @@ class RequestForwarder:
                 waited_s=int((now - relay.received_at) * 10) / 10,
                 uses_tls=raw.uses_tls,
                 lists_master=relay.lists_master,
+                is_cached=relay.is_cached,
                 key_proof=prove_access_key(key_hash, relay.id) if key_hash else "",
                 signing_license=relay.signing_license if isinstance(request, Checkout) else "",
             )

@@ -189,6 +189,27 @@ def test_failure_before_election_does_not_cause_relay(triad):
     assert client.tracker.topology.relay is None
 
 
+def test_zero_timeout_checkout_leaves_standby_that_no_longer_relays(triad):
+    client = triad.add_holder(primary=REFUSE)
+    triad.reconfigure(triad.secondary, no_relay=True)
+    assert triad.checkout(client, timeout_s=0) is None
+
+
+def test_queued_long_poll_loses_its_delay_once_another_is_relayed(triad):
+    """The transport has few threads for long polls. Here, the second delayed one never gets one."""
+    client = triad.add_client(primary=DROP, secondary=DROP)
+    client.checkout(FEATURE, 1, 10.0, 0.0, lambda *_: None)
+    triad.advance(0.5)
+    send = client._send_request
+
+    def send_unless_delayed(task, call):
+        if dict(call.request.headers).get("Relay", "=0").endswith("=0"):
+            send(task, call)
+
+    client._send_request = send_unless_delayed
+    assert triad.time_checkout_s(client) < 2
+
+
 def test_lost_message_is_sent_again(triad):
     triad.hold_messages(triad.tertiary)
     triad.world.after(1, lambda: triad.release_messages(triad.tertiary, []))
@@ -340,6 +361,18 @@ def test_forgotten_connection_causes_no_election_or_warning(triad):
     assert triad.count_warning_servers() == 0
     assert triad.checkout(client) is None
     assert client.tracker.topology.relay is None
+    assert triad.new_masters == []
+
+
+def test_brief_packet_loss_causes_no_election(triad):
+    triad.advance(TTL_S)
+    clients = [triad.add_client(primary=DROP) for _ in range(5)]
+    for client in clients:
+        client.checkout(FEATURE, 1, 10.0, 0.0, lambda *_: None)
+        triad.world.after(1, client.firewall.clear)
+    triad.advance(4)
+    assert triad.checkout(clients[0]) is None  # This one still goes straight to the relay.
+    triad.advance(TTL_S)
     assert triad.new_masters == []
 
 

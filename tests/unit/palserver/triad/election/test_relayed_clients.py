@@ -9,10 +9,14 @@ TTL_S = 120.0
 FIVE = ["pc1", "pc2", "pc3", "pc4", "pc5"]
 
 
-def relay(tracker, clients, now, *, may_strand=True, is_overload=False):
+def relay(tracker, clients, now, *, lists_master=True, is_overload=False):
     """Relay a renewal for each client, whose lease ID is its name, and assess it a second later."""
     for client in clients:
-        tracker.record_relay(RelayRecord(client, client, "lic2", now, may_strand, is_overload))
+        tracker.record_relay(
+            RelayRecord(
+                client, client, "lic2", now, lists_master, may_strand=True, is_overload=is_overload
+            )
+        )
     tracker.review(TTL_S, now + 1)
 
 
@@ -50,7 +54,10 @@ def test_one_machine_is_stranded_once_master_is_idle(tracker):
 
 
 def test_clients_that_list_one_server_only_cause_warning(tracker):
-    relay(tracker, FIVE, 2 * TTL_S, may_strand=False)
+    relay(tracker, FIVE, 2 * TTL_S, lists_master=False)
+    relay(tracker, FIVE, 2 * TTL_S + 40, lists_master=False)
+    tracker.record_contact("pc1")  # Another application on that machine.
+    tracker.review(TTL_S, 2 * TTL_S + 42)
     assert (tracker.count, tracker.stranded) == (5, [])
 
 
@@ -76,4 +83,4 @@ def test_clients_of_overloaded_master_count_only_after_retrying_it(tracker):
     assert tracker.count == 0
     tracker.review(TTL_S, 100)
     relay(tracker, FIVE, 100)
-    assert tracker.stranded == FIVE
+    assert tracker.count == 5
