@@ -60,6 +60,11 @@ def firewall(rule, hook="input"):
     return add_rule
 
 
+def block_license_port(server, *machines):
+    for machine in machines:
+        server.filter_packets(f"ip saddr {machine.address} {TO_LICENSE_PORT} drop")
+
+
 def both_directions(rule):
     """Return a fault that applies a rule to inbound and outbound packets."""
 

@@ -8,9 +8,9 @@ import pytest
 from tests.support.etcd.cluster import RestartableProcess
 from tests.support.fixtures.wheel_install import install_wheel
 from tests.support.releases import release_source
-from tests.system.partial_failures.faults import TO_LICENSE_PORT
+from tests.system.partial_failures.faults import TO_LICENSE_PORT, block_license_port
 from tests.system.partial_failures.triad import LICENSE_PORT, SERVERNAME, wait_for
-from tests.system.partial_failures.workload import MAX_GAP_S, ClientWorkload
+from tests.system.partial_failures.workload import MAX_GAP_S, ClientWorkload, unrelayed_source
 
 pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(400)]
 
@@ -28,15 +28,6 @@ with palclient.checkout("POOL", servers=sys.argv[1], timeout=30, reacquire="neve
         if master := lease.master:
             print(master.host, flush=True)
 """
-
-
-def block_license_port(server, *machines):
-    for machine in machines:
-        server.filter_packets(f"ip saddr {machine.address} {TO_LICENSE_PORT} drop")
-
-
-def current_term(triad):
-    return triad.tertiary.status()["term"]
 
 
 def test_installed_application_keeps_seat_through_handover_and_failback(triad, wheel, tmp_path):
@@ -60,7 +51,7 @@ def test_installed_application_keeps_seat_through_handover_and_failback(triad, w
     wait_for(lambda: holds_seat_at("lic1"), "the first application has a seat")
 
     triad.primary.filter_packets(f"{TO_LICENSE_PORT} drop")
-    # The holder's renewal is the only client traffic, and must trigger the handover.
+    # The holder's relayed renewals are the only traffic, and must trigger a handover after a TTL.
     wait_for(lambda: holds_seat_at("lic2"), "it renews at the secondary")
     assert second_pc.run(*command) == "lic2\n"
     assert STEPPED_ASIDE in str(triad.secondary.status()["warnings"])
@@ -90,7 +81,7 @@ def test_primary_fails_back_once_with_port_closed_between_servers(triad, watch):
         block_license_port(server, *(peer.machine for peer in triad.servers))
     triad.start()
     workload = ClientWorkload(triad)
-    term = current_term(triad)
+    term = triad.current_term()
 
     triad.primary.stop()
     wait_for(triad.secondary.is_master, "the secondary takes over")
@@ -98,7 +89,7 @@ def test_primary_fails_back_once_with_port_closed_between_servers(triad, watch):
     triad.wait_for_states("master", "standby", "standby")
     watch(workload).assert_served(MAX_GAP_S)
     # One failover and one failback.
-    assert current_term(triad) == term + 2
+    assert triad.current_term() == term + 2
 
 
 def start_proxy(triad, server):
@@ -116,18 +107,18 @@ def start_proxy(triad, server):
 
 
 def test_master_behind_tcp_proxy_stays_until_its_proxy_fails(triad, watch):
-    """A working proxy must cause no handover, but a dead one must, as clients are locked out."""
+    """A working proxy must cause no handover, but a dead one must, as all clients are relayed."""
     triad.enable_tls()
     proxies = [start_proxy(triad, server) for server in triad.servers]
     triad.start()
     workload = ClientWorkload(triad)
-    term = current_term(triad)
+    term = triad.current_term()
     watch(workload).assert_served(MAX_GAP_S)
-    assert current_term(triad) == term
+    assert triad.current_term() == term
 
     proxies[0].kill()
+    wait_for(triad.secondary.is_master, "the secondary takes over")
     watch(workload).assert_served(MAX_GAP_S)
-    assert triad.secondary.is_master()
 
 
 @pytest.mark.parametrize("ttl_s", [60])
@@ -139,11 +130,11 @@ def test_master_does_not_hand_over_to_older_secondary(triad):
     triad.secondary.environment["PYTHONPATH"] = str(release_source(RELEASE_0_8_0).directory)
     triad.start()
     assert "palserver/0.8.0" in triad.secondary.output
-    workload = ClientWorkload(triad)
-    term = current_term(triad)
+    workload = ClientWorkload(triad, source=unrelayed_source())
+    term = triad.current_term()
     block_license_port(triad.primary, *triad.clients)
     workload.watch(max_s=12)
-    assert current_term(triad) == term
+    assert triad.current_term() == term
 
     triad.primary.power_off()
     workload.watch().assert_served(MAX_GAP_S)
@@ -154,11 +145,11 @@ def test_one_blocked_client_does_not_move_master(triad, watch):
     block_license_port(triad.primary, triad.clients[1])
     triad.start()
     workload = ClientWorkload(triad)
-    term = current_term(triad)
-    blocked = ClientWorkload(triad, host="pc2", seats=0)
+    term = triad.current_term()
+    blocked = ClientWorkload(triad, host="pc2", seats=0, source=unrelayed_source())
     watch(workload).assert_served(MAX_GAP_S)
     assert blocked.times_of("granted") == []
-    assert current_term(triad) == term
+    assert triad.current_term() == term
 
 
 def test_handover_for_one_client_is_undone_if_it_locks_out_others(triad):
@@ -169,12 +160,12 @@ def test_handover_for_one_client_is_undone_if_it_locks_out_others(triad):
     block_license_port(triad.secondary, triad.clients[0])
     block_license_port(triad.primary, triad.clients[1])
     triad.start()
-    term = current_term(triad)
+    term = triad.current_term()
 
-    ClientWorkload(triad, host="pc2", seats=0)
+    ClientWorkload(triad, host="pc2", seats=0, source=unrelayed_source())
     wait_for(triad.secondary.is_master, "the only client moves the master")
 
     # Starting pc1's applications causes a second handover, back to the primary.
-    ClientWorkload(triad).watch().assert_served(MAX_GAP_S)
+    ClientWorkload(triad, source=unrelayed_source()).watch().assert_served(MAX_GAP_S)
     assert triad.primary.is_master()
-    assert current_term(triad) == term + 2
+    assert triad.current_term() == term + 2

@@ -203,6 +203,10 @@ class MultiHostTriad:
 
         wait_for(has_states, f"the states are {states}")
 
+    def current_term(self):
+        """Return the term that the tertiary reports."""
+        return self.tertiary.status()["term"]
+
     def move_etcd_leader(self, target):
         """Make a server's member the etcd leader, as any election could."""
 

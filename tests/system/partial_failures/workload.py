@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.support.etcd.cluster import RestartableProcess
-from tests.support.releases import CURRENT_SOURCE
+from tests.support.releases import CURRENT_SOURCE, release_source
 from tests.system.partial_failures.triad import POLL_INTERVAL_S, POOL_SEATS, SERVERNAME, wait_for
 
 MAX_GAP_S = 30
@@ -19,6 +19,11 @@ STEADY_PERIOD_S = 12.0
 """Outlasts an etcd lease and a handover, which can interrupt service well after the fault."""
 
 MAX_STEADY_GAP_S = 2.5
+
+
+def unrelayed_source():
+    """Return the last release whose clients never ask for a relay, and so need a handover."""
+    return release_source("e4a3cadc")
 
 
 class WorkloadResult(NamedTuple):
@@ -52,7 +57,9 @@ class ClientWorkload:
         """
         self._ttl_s = triad.ttl_s
         script = Path(__file__).with_name("applications.py")
-        command = triad.network.machines[host].command(sys.executable, script, servers, seats)
+        # Linux shares the CPU among sessions, so setsid keeps the servers from starving clients.
+        machine = triad.network.machines[host]
+        command = machine.command("setsid", sys.executable, script, servers, seats)
         self._program = RestartableProcess(command, triad.directory / host)
         self._program.environment = triad.client_settings | {"PYTHONPATH": str(source.directory)}
         triad.cleanup.callback(self._program.kill)
