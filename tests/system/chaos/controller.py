@@ -90,11 +90,13 @@ class ChaosController(Generic[T]):
         heartbeat_s: float = HEARTBEAT_S,
         warmup_s: tuple[float, float] = WARMUP_S,
         command_prefix: Sequence[str] = (),
+        servernames: Sequence[str] = (),
     ) -> None:
         """Store the settings, without starting anything.
 
         ``kinds`` maps each kind of episode to its fault. One client process runs per item of
-        ``client_kinds``. ``warmup_s`` is the range of the random delay before each fault.
+        ``client_kinds``. ``warmup_s`` is the range of the random delay before each fault. Clients
+        use the ``servernames`` in turn, by default the triad's own.
         """
         self._seed = seed
         self._directory = directory
@@ -105,6 +107,7 @@ class ChaosController(Generic[T]):
         self._election_s = failover_s(heartbeat_s)
         self._triad = triad
         self._command_prefix = command_prefix
+        self._servernames = servernames
         self._clients: list[ClientProcess] = []
         self._clients_started = 0
         self._healed_at = 0.0
@@ -130,8 +133,10 @@ class ChaosController(Generic[T]):
 
     def _start_client(self, kind: str) -> ClientProcess:
         """Start a client process with a unique name and seed. ``kind`` is "threads" or "tasks"."""
+        servernames = self._servernames or [self._triad.servername]
+        servername = servernames[self._clients_started % len(servernames)]
         self._clients_started += 1
-        module_args = ("tests.system.chaos.worker", kind, self._triad.servername)
+        module_args = ("tests.system.chaos.worker", kind, servername)
         return start_client_process(
             f"client-{self._clients_started}-{kind}",
             kind,

@@ -20,7 +20,7 @@ from pathlib import Path
 from palclient.issuing import Feature
 from palserver.triad.configuration import DEFAULT_LEASE_S
 from tests.simulation.engine.cli import int_at_least
-from tests.support.etcd.cluster import EtcdCluster
+from tests.support.etcd.cluster import HOST, EtcdCluster
 from tests.support.etcd.keyed_triad import KeyAuthenticatedTriad
 from tests.support.etcd.managed_triad import (
     running_etcd_pids,
@@ -29,6 +29,7 @@ from tests.support.etcd.managed_triad import (
 )
 from tests.support.etcd.relays import FaultInjectingTcpProxy
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, PalserverTriad
+from tests.support.ports import closed_port
 from tests.support.processes.children import wait_until
 from tests.system.chaos.__main__ import describe_violations
 from tests.system.chaos.controller import ChaosController, shuffled_kinds
@@ -243,6 +244,10 @@ def run_episodes(directory, seed, kinds, *, is_fenced=True, use_server_keys=Fals
             relays = stack.enter_context(closing(FaultInjectingTcpProxy()))
             etcd = stack.enter_context(EtcdCluster(directory, relays=relays))
             triad = ChaosTriadAdapter(directory, etcd, "--ttl", TTL_S, program=program)
+        # Half of the clients cannot reach the primary, so they are relayed while it is the master.
+        entries = [node.servername for node in triad.nodes]
+        entries[0] = f"{stack.enter_context(closed_port())}@{HOST}"
+        relayed = [",".join(entries), ",".join(reversed(entries))]
         controller = ChaosController(
             seed,
             directory,
@@ -252,6 +257,7 @@ def run_episodes(directory, seed, kinds, *, is_fenced=True, use_server_keys=Fals
             heartbeat_s=DEFAULT_LEASE_S / 3.95,
             # This variable sets the clients' checkout timeout.
             command_prefix=["env", f"CHAOS_PATIENT_S={CLIENT_TIMEOUT_S}"],
+            servernames=[triad.servername, triad.servername, *relayed],
         )
 
         with closing(triad), controller:
