@@ -58,6 +58,8 @@ class ServerResponse:
 class ProtocolClient:
     """Sends raw protocol requests to one server, each on a new connection and without retries."""
 
+    source_address = None
+
     def __init__(self, port, host=HOST):
         self.host = host
         self.port = port
@@ -71,7 +73,7 @@ class ProtocolClient:
         """Send an HTTP request and return the response. A dict ``body`` is sent as JSON."""
         content = json.dumps(body).encode() if isinstance(body, dict) else body
         with closing(
-            http.client.HTTPConnection(self.host, self.port, WAIT_TIMEOUT_S)
+            http.client.HTTPConnection(self.host, self.port, WAIT_TIMEOUT_S, self.source_address)
         ) as connection:
             connection.request(method, path, content, headers or {})
             response = connection.getresponse()

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.etcd.cluster import ETCD, EtcdCluster
+from tests.support.etcd.relay_triad import RelayTriad
 from tests.support.etcd.signed_triad import SignedLicenseTriad
 from tests.support.etcd.triad import PalserverTriad
 from tests.support.fixtures.dialogs import dialog_environ
@@ -42,3 +43,17 @@ def signed_triad(tmp_path):
     """A triad with a signed license for five seats of F, not started yet."""
     with SignedLicenseTriad(tmp_path) as triad:
         yield triad
+
+
+@pytest.fixture(scope="module")
+def shared_relay_triad(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("relay")
+    with EtcdCluster(directory, size=1) as etcd, RelayTriad(directory, etcd) as triad:
+        yield triad
+
+
+@pytest.fixture
+def relay_triad(shared_relay_triad):
+    """A running `RelayTriad` with its initial files. Seats of earlier tests may still be held."""
+    shared_relay_triad.reset()
+    return shared_relay_triad
