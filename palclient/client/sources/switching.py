@@ -12,7 +12,11 @@ from copy import copy
 from typing import TYPE_CHECKING
 
 from palclient.client.arguments import make_closed_error, new_checkout_id
-from palclient.client.connection.config_loader import ConfigLoader
+from palclient.client.connection.config_loader import (
+    DEFAULT_LOAD_TIMEOUT_S,
+    MIN_LOAD_TIMEOUT_S,
+    ConfigLoader,
+)
 from palclient.client.connection.route import LicenseServerRoute
 from palclient.client.rerouting import ReroutingCall, choose_session
 from palclient.client.sessions.record_context import get_lease_context
@@ -26,6 +30,7 @@ from palclient.core.lease_states import LeasePhase
 from palclient.core.lease_table import CLAIM_LEAD_TIME_S, LeaseRecord, is_same_seat
 from palclient.core.redirect_policy import RedirectAction, RedirectTrigger, decide_redirect
 from palclient.core.source_policy import LicenseSource, classify_error
+from palclient.directories import has_borrowed_files
 from palclient.errors import (
     CheckoutTimeout,
     ConfigError,
@@ -35,6 +40,7 @@ from palclient.errors import (
 from palclient.events import Reacquired, Waiting
 from palclient.models import Grant
 from palclient.platforms.clock import monotonic
+from palclient.runtime.file_io import PROBE_BLOCK_S, BackgroundFileTask, poll_flow
 from palclient.values import replace
 
 if TYPE_CHECKING:
@@ -253,6 +259,9 @@ class LicenseSourceRefresher(_ServerSeatSwitcher):
                 yield from self._switch_to_configured_servers(
                     min(limits.timeout_s, BORROWED_REFRESH_TIMEOUT_S)
                 )
+        has_borrowed_seats = yield from self._check_for_borrowed_seats(limits.timeout_s)
+        if has_borrowed_seats is None:
+            limits = replace(limits, timeout_s=limits.timeout_s / 2)
         yield from self._wait_for_borrow_operation()
         source = _get_current_source(record)
         may_wait = limits.wait_s > 0
@@ -265,7 +274,10 @@ class LicenseSourceRefresher(_ServerSeatSwitcher):
             )
         else:
             self.set_allowed_sources(
-                self.lease_context.offline, may_wait=may_wait, current_source=source
+                self.lease_context.offline,
+                may_wait=may_wait,
+                current_source=source,
+                has_borrowed_seats=bool(has_borrowed_seats),
             )
         try:
             yield from self.try_sources(limits)
@@ -301,6 +313,23 @@ class LicenseSourceRefresher(_ServerSeatSwitcher):
             self._config_loader = client_loader
             self._route = client_loader.configured_route
         return limits
+
+    def _check_for_borrowed_seats(self, timeout_s: float) -> Flow[bool | None]:
+        """Return whether there may be a borrowed seat to switch to, or None if its directory hangs.
+
+        Waits for half of ``timeout_s``, which leaves the other half for the servers.
+        """
+        context = self.lease_context
+        may_borrow = context.offline != "never" and context.session.has_servers
+        has_server_seat = _get_current_source(self.record) is LicenseSource.SERVER
+        if not may_borrow or has_server_seat or self._has_override:
+            return False
+        results: list[bool] = []
+        task = BackgroundFileTask("borrowed seats", lambda: results.append(has_borrowed_files()))
+        wait_s = max(MIN_LOAD_TIMEOUT_S, (timeout_s or DEFAULT_LOAD_TIMEOUT_S) / 2)
+        deadline = monotonic() + wait_s
+        yield from poll_flow(lambda: task.poll(PROBE_BLOCK_S), lambda: deadline)
+        return results[0] if results else None
 
     def _wait_for_borrow_operation(self) -> Flow[None]:
         """Wait for the lease's pending borrow, extension or return. Raises CheckoutTimeout."""

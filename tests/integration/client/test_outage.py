@@ -91,3 +91,16 @@ def test_slow_state_directory_still_provides_borrowed_seat(server, monkeypatch, 
         directory.release()
         assert lease.valid
         assert lease.is_borrowed
+
+
+@pytest.mark.long
+def test_refresh_regains_seat_while_state_directory_hangs(server, monkeypatch):
+    with Client(server.servername) as client:
+        lease = client.checkout("F", ttl=2, reacquire="never")
+        directory = HangingStateDirectory(monkeypatch)
+        server.kill()
+        assert lease.wait_lost(WAIT_TIMEOUT_S)
+        server.start()
+        lease.refresh()
+        assert lease.valid
+        directory.release()
