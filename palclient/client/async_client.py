@@ -252,6 +252,7 @@ class Acquiring(Coroutine[Any, Any, "AsyncLease"]):
 
     async def __aenter__(self) -> AsyncLease:
         self._lease = await self._checkout
+        self._lease._enter_block()  # noqa: SLF001
         return self._lease
 
     async def __aexit__(self, *_error: object) -> None:
@@ -337,7 +338,7 @@ class AsyncLease(BaseLease):
             await run(session.checkin_flow(self.id), session.transport)
 
     async def __aenter__(self) -> Self:
-        self._warn_if_checked_in()
+        self._enter_block()
         return self
 
     async def __aexit__(self, *_error: object) -> None:

@@ -108,7 +108,7 @@ class Lease(BaseLease):
             run(session.checkin_flow(self.id), session.transport)
 
     def __enter__(self) -> Self:
-        self._warn_if_checked_in()
+        self._enter_block()
         return self
 
     def __exit__(self, *_error: object) -> None:

@@ -52,11 +52,12 @@ _CHECKIN_SYNONYMS = frozenset({"release", "close", "aclose", "check_in"})
 class BaseLease:
     """Checked-out seats. No public method of this class sends a request or waits for a server."""
 
-    __slots__ = ("__weakref__", "_finalizer", "_first_session", "_record")
+    __slots__ = ("__weakref__", "_finalizer", "_first_session", "_record", "_was_entered")
 
     def __init__(self, session: ClusterSession, record: LeaseRecord) -> None:
         self._first_session = session
         self._record = record
+        self._was_entered = False
 
     @property
     def _session(self) -> ClusterSession:
@@ -380,8 +381,8 @@ class BaseLease:
         self._session.pool.events.listeners.bind()
         return return_lease_borrow_flow(self._record, self._session.context.policy, timeout_s)
 
-    def _warn_if_checked_in(self) -> None:
-        """Warn when a ``with`` block starts on a lease that has already released its seats."""
+    def _enter_block(self) -> None:
+        """Start a ``with`` block, and warn if it, or the one around it, will run without a seat."""
         if self._record.phase is LeasePhase.RETURNED:
             logs.warn_visibly(
                 ("reused lease", self.feature),
@@ -389,6 +390,14 @@ class BaseLease:
                 " Check out a new lease for each with block.",
                 self.feature,
             )
+        elif self._was_entered and not self._session.is_inherited:
+            logs.warn_visibly(
+                ("nested lease", self.feature),
+                "%s: this lease is already in a with block. The first block to end checks it in,"
+                " and the other continues without a seat. Use only one with block for each lease.",
+                self.feature,
+            )
+        self._was_entered = True
 
     # Hidden from type checkers, so that they report misspelled names.
     if not TYPE_CHECKING:

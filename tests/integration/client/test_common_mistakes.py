@@ -60,6 +60,26 @@ def test_second_async_with_block_warns(server, caplog):
     asyncio.run(enter_twice())
 
 
+def test_nested_with_block_warns(server, caplog):
+    with palclient.checkout("F", servers=server.start().servername) as lease, lease:
+        assert "already in a with block" in caplog.text
+
+
+def test_nested_async_with_block_warns(server, caplog):
+    async def enter_twice():
+        async with palclient.acheckout("F", servers=server.start().servername) as lease, lease:
+            assert "already in a with block" in caplog.text
+
+    asyncio.run(enter_twice())
+
+
+def test_nested_shared_seats_do_not_warn(server, caplog):
+    servers = server.start().servername
+    with palclient.seat("F", servers=servers), palclient.seat("F", servers=servers):
+        assert "with block" not in caplog.text
+    release_unused_seats()
+
+
 @pytest.mark.parametrize("check_out", [palclient.checkout, palclient.seat])
 def test_boolean_wait_suggests_none(check_out):
     with pytest.raises(ConfigError, match="Use wait=None"):
