@@ -1,7 +1,7 @@
 """Compare relayed requests with direct ones on a real triad.
 
-For relayed clients, the master refuses connections. Each relayed request opens a new connection to
-the standby, as a real client's long poll does.
+For relayed clients, the master refuses connections. Each relayed renewal opens a new connection to
+the standby, as a real client's does.
 """
 
 from __future__ import annotations

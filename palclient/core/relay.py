@@ -62,7 +62,7 @@ class RelayPlanner:
     Attributes:
         known: The standby that last relayed a request, when the search began.
         offer: The sender of the latest offer to relay, which names the master and its term.
-        first_choice: The node that should relay without delay, if any.
+        first_choice: The node that should relay without delay, on an open connection if possible.
     """
 
     def __init__(

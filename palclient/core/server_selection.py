@@ -282,7 +282,7 @@ class MasterSearch:
             now=now,
             response_deadline=min(now + timeout_s, self.deadline),
             first_id=self.last_request_id + 1,
-            is_long_poll=long_poll is not None,
+            is_long_poll=long_poll is not None and node != self.relay.first_choice,
         )
         pending_requests = [self._address_request(pending, node) for pending in entry_requests]
         self.last_request_id += len(pending_requests)
@@ -344,6 +344,10 @@ class MasterSearch:
             after_term=after_term,
             has_responded=state.has_responded,
         )
+        if long_poll and is_relay:
+            # It may reuse a connection, so it must end soon in case that one is dead.
+            brief = build_brief_relay(topology, topology.term)
+            long_poll = replace(long_poll, wait_s=min(long_poll.wait_s, brief.wait_s))
         if long_poll is None or self._is_master_responding:
             return long_poll
         return self.relay.add_relay(

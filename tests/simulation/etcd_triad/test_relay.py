@@ -210,6 +210,13 @@ def test_queued_long_poll_loses_its_delay_once_another_is_relayed(triad):
     assert triad.time_checkout_s(client) < 2
 
 
+@pytest.mark.parametrize("servers", [SERVERS, ["tertiary"]])
+def test_forgotten_connection_to_relay_is_replaced(triad, servers):
+    client = triad.add_holder(servers, primary=DROP, secondary=DROP)
+    client.forget_connections()
+    assert 1 < triad.time_checkout_s(client) < 3
+
+
 def test_lost_message_is_sent_again(triad):
     triad.hold_messages(triad.tertiary)
     triad.world.after(1, lambda: triad.release_messages(triad.tertiary, []))
