@@ -432,7 +432,7 @@ class LongPoll(Value):
     The master's term must be above ``after_term``. The node waits at most ``wait_s``, a whole
     number of seconds up to ``MAX_LONG_POLL_S``. Unless ``relay_term`` is 0, the node also relays
     the request to the master of that term after ``relay_after_s``. ``is_relay_cached`` means that
-    the client has skipped the master.
+    the client has skipped the master. ``relay_call`` is the same in all long polls of one search.
     """
 
     wait_s: int
@@ -440,6 +440,7 @@ class LongPoll(Value):
     relay_term: int = 0
     relay_after_s: float = 0.0
     is_relay_cached: bool = False
+    relay_call: int = 0
 
 
 _TO_JSON = json.JSONEncoder(separators=(",", ":")).encode
@@ -457,7 +458,8 @@ def encode(request: Request, long_poll: LongPoll | None = None) -> HttpRequest:
         )
         if long_poll.relay_term:
             after_ms = round(1000 * long_poll.relay_after_s)
-            flags = ", cached" if long_poll.is_relay_cached else ""
+            flags = f", call={long_poll.relay_call}"
+            flags += ", cached" if long_poll.is_relay_cached else ""
             headers += (("Relay", f"term={long_poll.relay_term}, after={after_ms}{flags}"),)
     return HttpRequest(
         method=method, target=target, body=content, headers=headers, features=request.features

@@ -62,6 +62,7 @@ class RelayPlanner:
     Attributes:
         known: The standby that last relayed a request, when the search began.
         offer: The sender of the latest offer to relay, which names the master and its term.
+        call: Lets the master tell copies of this search's request from a later attempt.
         first_choice: The node that should relay without delay, on an open connection if possible.
     """
 
@@ -80,6 +81,7 @@ class RelayPlanner:
         self._term = topology.term
         self._offering_node: int | None = None
         self._started_at = now
+        self.call = 1 + int(now * 1e6) % 10**9
         self._attempted_at: dict[int, float] = {}
         self._failed_at: dict[int, float] = {}  # When a new connection that then failed was begun.
         self._skipped_master_since: float | None = None
@@ -192,6 +194,7 @@ class RelayPlanner:
             long_poll,
             after_term=after_term,
             relay_term=term,
+            relay_call=self.call,
             relay_after_s=delay_s,
             is_relay_cached=self._skipped_master_since is not None,
         )

@@ -330,7 +330,7 @@ class MasterSearch:
         topology = self.context.tracker.topology
         is_relay = node == self.relay.first_choice
         if self.is_single_pass and is_relay:
-            return build_brief_relay(topology, topology.term)
+            return replace(build_brief_relay(topology, topology.term), relay_call=self.relay.call)
         is_failed_master = node == topology.failed_master and not is_relay
         if self.is_single_pass or state.failures or (is_failed_master and not state.has_responded):
             # Ask for an immediate response, to find out quickly whether the node is reachable.

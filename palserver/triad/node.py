@@ -193,7 +193,10 @@ class TriadNode(LicenseServerNode):
             self.store.handover.record_request(self.config.ttl_s, now)
         if isinstance(call.request, (Checkout, Renew, Return)):
             self.store.relayed_clients.record_served(now)
-        return super().handle_call(call)
+        future = super().handle_call(call)
+        if isinstance(call.request, Checkout):
+            self._relay_executor.record_direct_checkout(call.request, future)
+        return future
 
     def handle_long_poll(self, call: ClientCall, raw: RawRequest, /) -> ResponseFuture:
         """Hold a long poll, and also relay it to the master if its client asks for that."""

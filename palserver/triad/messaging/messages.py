@@ -37,6 +37,7 @@ class RelayedRequest(NamedTuple):
         waited_s: How long the standby had held the request.
         lists_master: False if the client lists only one server, and so must not cause a handover.
         is_cached: Whether the client went straight to a relay that it remembers.
+        call: For a checkout, the client's number for all copies of this attempt, or 0.
         key_proof: See `prove_access_key`. Empty if the request has no access key, or needs none.
         signing_license: For a checkout, the digest of the license with which the standby signs.
     """
@@ -50,6 +51,7 @@ class RelayedRequest(NamedTuple):
     uses_tls: bool = False
     lists_master: bool = True
     is_cached: bool = False
+    call: int = 0
     key_proof: str = ""
     signing_license: str = ""
 

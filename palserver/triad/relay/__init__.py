@@ -19,4 +19,5 @@ Why relaying is as safe as a direct request:
     forwarder  the standby's side
     throttle   the standby's limits, which protect etcd and the master
     executor   the master's side
+    denials    keeps a late copy of a denied checkout from being granted
 """

@@ -20,6 +20,7 @@ from palserver.triad.messaging.messages import (
     encode_message,
     prove_access_key,
 )
+from palserver.triad.relay.denials import DIRECT, RecentDenials
 from palserver.triad.relay.throttle import MAX_IN_FLIGHT
 from palserver.triad.store import EtcdStore
 from palserver.wire import codec
@@ -37,7 +38,14 @@ class RelayExecutor:
         self._node = node
         self._store = store
         self._running: dict[str, asyncio.Task[None]] = {}
+        self._denials = RecentDenials()
         store.relay_channel.on_request = self._on_request
+
+    def record_direct_checkout(self, request: Checkout, response: ResponseFuture) -> None:
+        """Record the response to a checkout, of which a relayed copy may follow."""
+        master = self._node.master
+        if master and not master.is_held(request.id):
+            self._denials.record(request.id, DIRECT, response, clock.elapsed_s())
 
     def _on_request(self, sender: str, message: RelayedRequest) -> None:
         master = self._node.master
@@ -88,6 +96,13 @@ class RelayExecutor:
             future.set_result(NOT_COMMITTED)
         elif isinstance(request, Checkout | Usage) and not self._is_authorized(message):
             future.set_result(node.deny_access(call, has_key=bool(message.key_proof)))
+        elif isinstance(request, Checkout) and not master.is_held(request.id):
+            now = clock.elapsed_s()
+            if denial := self._denials.find(request.id, message.call, now):
+                return denial
+            master.handle_request(request, future, waited_s=message.waited_s)
+            if message.call and not master.is_held(request.id):
+                self._denials.record(request.id, message.call, future, now)
         else:
             master.handle_request(request, future, waited_s=message.waited_s)
         return future

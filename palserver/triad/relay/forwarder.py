@@ -76,6 +76,7 @@ class PendingRelay:
         self.future = future
         self.term = header.term
         self.is_cached = header.is_cached
+        self.call = header.call
         self.lists_master = lists_master
         self.signing_license = signing_license
         self.id = secrets.token_hex(8)
@@ -196,6 +197,7 @@ class RequestForwarder:
                 uses_tls=raw.uses_tls,
                 lists_master=relay.lists_master,
                 is_cached=relay.is_cached,
+                call=relay.call if isinstance(request, Checkout) else 0,
                 key_proof=prove_access_key(key_hash, relay.id) if key_hash else "",
                 signing_license=relay.signing_license if isinstance(request, Checkout) else "",
             )

@@ -5,7 +5,7 @@ These tests run the real servers and client flows on a virtual clock.
 
 from dataclasses import replace
 from itertools import permutations
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -203,7 +203,7 @@ def test_queued_long_poll_loses_its_delay_once_another_is_relayed(triad):
     send = client._send_request
 
     def send_unless_delayed(task, call):
-        if dict(call.request.headers).get("Relay", "=0").endswith("=0"):
+        if "after=0," in dict(call.request.headers).get("Relay", "after=0,"):
             send(task, call)
 
     client._send_request = send_unless_delayed
@@ -270,10 +270,15 @@ def test_grant_whose_response_is_lost_is_checked_in(triad, timeout_s):
 
 
 @pytest.mark.parametrize("denied_copy", ["direct", "relayed"])
-def test_late_copy_of_denied_checkout_takes_no_seat(triad, denied_copy):
+@pytest.mark.parametrize("safeguard", ["check-in", "repeated denial"])
+def test_late_copy_of_denied_checkout_takes_no_seat(triad, denied_copy, safeguard):
     holder = triad.add_client()
     assert triad.checkout(holder, count=SEATS) is None
     client = triad.add_client(primary=REFUSE, secondary=REFUSE)
+    if safeguard == "check-in":
+        triad.primary.node._relay_executor._denials.find = lambda *_: None
+    else:
+        client.leases = Mock(ttl_s=None)
     late = triad.hold_messages(triad.tertiary)
     if denied_copy == "direct":
         triad.world.after(0.3, lambda: client.firewall.pop("primary"))
@@ -287,6 +292,17 @@ def test_late_copy_of_denied_checkout_takes_no_seat(triad, denied_copy):
     triad.release_messages(triad.tertiary, late)
     triad.advance(1)
     assert triad.primary.node.seats_in_use(FEATURE) == 0
+
+
+def test_new_attempt_with_id_of_denied_checkout_is_granted(triad):
+    holder = triad.add_client()
+    assert triad.checkout(holder, count=SEATS) is None
+    client = triad.add_client(["tertiary"])
+    assert isinstance(triad.checkout(client), SeatsTaken)
+    holder.checkin(*holder.records)
+    triad.advance(0.1)
+    client.checkout_count -= 1
+    assert triad.checkout(client) is None
 
 
 def test_time_in_transit_does_not_extend_lease(triad):
