@@ -8,6 +8,7 @@ Modules:
     client_license    the license text that is sent to clients
     access_keys       the access key file
     tls               certificates and their private keys
+    tls_key           validating a private key quickly
     fingerprint       detecting edits on disk
     license_paths     the last known good license files, stored across restarts
     options_tracker   detecting that the options file has disappeared

@@ -23,9 +23,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from palclient.directories import is_frozen
 from palclient.errors import ConfigError, explain
-from palclient.licenses.file.signing import read_private_key
 from palclient.text.lexical import normalize_host
 from palclient.text.pem import explain_certificate_error, is_der, read_pem
+from palserver.config.files.tls_key import read_tls_key
 
 _FORMAT_ADVICE = (
     "Use PEM or DER. To convert a .pfx file: openssl pkcs12 -in FILE -nodes -out NEW.pem"
@@ -136,7 +136,7 @@ def load_certificate(
     unusable or the key does not match the certificate.
     """
     chain = read_chain(path)
-    private_key = read_private_key(str(key_path or path), _FORMAT_ADVICE)
+    private_key = read_tls_key(key_path or path, _FORMAT_ADVICE)
     try:
         load_chain_from_memory(context, chain, private_key, str(path))
     except ssl.SSLError as error:
