@@ -3,6 +3,7 @@
 Each module in `COMMANDS` defines ``SUMMARY``, ``add_arguments`` and ``execute``. The rest are:
 
     arguments         arguments shared by several commands
+    progress          the line that shows that a slow command is working
     settings_file     the parser and template for ``palserver.ini``
     service_settings  the platform-independent part of ``palserver service``
     windows_service   ``palserver service`` on Windows

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from palclient.errors import ConfigError, PalError
 from palserver import clock
 from palserver.cli import reread, run
+from palserver.cli.progress import show_progress
 from palserver.model.alerts import Alert
 from palserver.state_dir.admin_channel import send_command
 from palserver.state_dir.directory import check_free_space, check_state_dir_writable, is_unused
@@ -43,7 +44,8 @@ def execute(arguments: argparse.Namespace) -> None:
     from palserver.config.changes.comparison import FORCE_ADVICE
 
     state_dir = reread.find_state_dir(arguments)
-    result = _check_on_server(arguments, state_dir) or _check_locally(arguments, state_dir)
+    with show_progress("Checking"):
+        result = _check_on_server(arguments, state_dir) or _check_locally(arguments, state_dir)
     # The "hold" field explains why split-brain protection would block checkouts. Servers up to
     # 0.5.0 do not report it, so compute it here.
     if "hold" not in result:

@@ -14,6 +14,7 @@ from typing import Any
 from palclient.errors import ConfigError
 from palclient.text.excerpt import escape_as_word, escape_unprintable
 from palserver.cli.arguments import add_state_dir_argument, resolve_state_dir
+from palserver.cli.progress import show_progress
 from palserver.events.event import (
     MAX_TIMESTAMP_US,
     TIME_FORMATS,
@@ -79,9 +80,10 @@ def execute(arguments: argparse.Namespace) -> None:
     )
     lines: list[str] = []
     warnings: dict[str, None] = {}  # Used as an ordered set.
-    for page in _fetch_pages(resolve_state_dir(arguments), query, arguments.last):
-        lines += map(_format_json if arguments.json else _format_text, page["events"])
-        warnings |= dict.fromkeys(page["missing"])
+    with show_progress("Reading events"):
+        for page in _fetch_pages(resolve_state_dir(arguments), query, arguments.last):
+            lines += map(_format_json if arguments.json else _format_text, page["events"])
+            warnings |= dict.fromkeys(page["missing"])
     lines.reverse()
     for warning in warnings:
         print(f"Warning: {warning}", file=sys.stderr)

@@ -13,6 +13,7 @@ from pathlib import Path
 from palclient.errors import ConfigError
 from palclient.platforms.files import make_private_directory
 from palserver.cli.arguments import add_state_dir_argument, resolve_state_dir
+from palserver.cli.progress import show_progress
 from palserver.state_dir.admin_channel import ServerNotRunningError, send_command
 from palserver.state_dir.password import (
     MAX_PASSWORD_LENGTH,
@@ -45,7 +46,8 @@ def execute(arguments: argparse.Namespace) -> None:
     password_hash = read_password_or_default(state_dir).with_new_password(plaintext, time.time())
     confirmation = f"The password is {'removed' if plaintext is None else 'set'}"
     try:
-        result = send_command(state_dir, "password", **asdict(password_hash))
+        with show_progress("Updating the password"):
+            result = send_command(state_dir, "password", **asdict(password_hash))
     except ServerNotRunningError:
         _save_hash(state_dir, password_hash)
         print(f"{confirmation} for {state_dir}. No server is currently using this directory.")

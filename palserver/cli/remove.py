@@ -10,6 +10,7 @@ from functools import partial
 from palclient.errors import PalError
 from palclient.text.excerpt import escape_as_word, escape_unprintable
 from palserver.cli.arguments import add_state_dir_argument, resolve_state_dir
+from palserver.cli.progress import show_progress
 from palserver.state_dir.admin_channel import send_command
 
 SUMMARY = "release a user's seats"
@@ -38,11 +39,12 @@ def execute(arguments: argparse.Namespace) -> None:
     host = arguments.host
     state_dir = resolve_state_dir(arguments)
     remove = partial(send_command, state_dir, "remove", feature=feature, force=arguments.force)
-    result = remove(user=user, host=host)
-    # A user name may itself contain "@", so only treat it as USER@HOST if nothing matched.
-    if host is None and "@" in user and not any(result.values()):
-        user, _, host = user.rpartition("@")
+    with show_progress("Releasing seats"):
         result = remove(user=user, host=host)
+        # A user name may itself contain "@", so only treat it as USER@HOST if nothing matched.
+        if host is None and "@" in user and not any(result.values()):
+            user, _, host = user.rpartition("@")
+            result = remove(user=user, host=host)
     target = f"{user}@{host}" if host else user
     if result["borrowed"]:  # Seats borrowed for offline use are skipped without --force.
         error = PalError(f"{target} has borrowed a seat of {feature}.", advice=_FORCE_ADVICE)

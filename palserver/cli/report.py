@@ -13,6 +13,7 @@ from pathlib import Path
 
 from palclient.errors import ConfigError, PalError
 from palserver.cli.arguments import add_state_dir_argument, resolve_state_dir
+from palserver.cli.progress import show_progress
 from palserver.history.groups import has_host_groups, load_groups
 from palserver.history.page import format_html
 from palserver.history.report import HistoryReport, build_report, format_csv, format_text
@@ -66,7 +67,13 @@ def execute(arguments: argparse.Namespace) -> None:
     if until and since > until:
         raise ConfigError(f"--since {since} is after --until {until}.", advice="Swap them.")
     _check_destinations(arguments)
-    groups = load_groups(state_dir) if arguments.by_group else None
+    with show_progress("Building the report"):
+        report = _load_report(state_dir, since, until, by_group=arguments.by_group)
+    _output_report(report, arguments)
+
+
+def _load_report(state_dir: Path, since: str, until: str, *, by_group: bool) -> HistoryReport:
+    groups = load_groups(state_dir) if by_group else None
     try:
         by_host = has_host_groups(groups)
         peer_history = send_command(state_dir, "history", since=since, until=until, hosts=by_host)
@@ -74,7 +81,7 @@ def execute(arguments: argparse.Namespace) -> None:
         is_clustered = (state_dir / local_copy.LOCAL_COPY_FILE).exists()
         warning = "History from the other two servers is missing because this one is stopped."
         peer_history = {"rows": [], "missing": [warning] if is_clustered else []}
-    _output_report(build_report(state_dir, peer_history, since, until, groups), arguments)
+    return build_report(state_dir, peer_history, since, until, groups)
 
 
 def _output_report(report: HistoryReport, arguments: argparse.Namespace) -> None:

@@ -14,6 +14,7 @@ from typing import Any
 from palclient.errors import ConfigError, PalError
 from palserver.cli import run
 from palserver.cli.arguments import add_state_dir_argument, parse_path
+from palserver.cli.progress import show_progress
 from palserver.state_dir.admin_channel import ServerNotRunningError, send_command
 from palserver.state_dir.directory import is_unused, last_used_state_dir
 
@@ -48,7 +49,8 @@ def execute(arguments: argparse.Namespace) -> None:
         )
     if arguments.config:
         _require_server_uses_config(arguments.config, state_dir)
-    result = send_command(state_dir, "reread", force=arguments.force)
+    with show_progress("Reloading"):
+        result = send_command(state_dir, "reread", force=arguments.force)
     if arguments.json:
         print(json.dumps(result))
     else:
