@@ -17,6 +17,7 @@ from palclient.licenses.file.server_lines import ServerLine
 from palclient.platforms.loops import new_server_loop
 from palclient.platforms.ownership import explain_unwritable
 from palserver import clock
+from palserver.background import shorten_switch_interval
 from palserver.config.etcd_mode import save_etcd_mode
 from palserver.config.files.loader import LoadedConfigFiles, fill_derived_settings, load_files
 from palserver.config.host import address_monitor, machine
@@ -73,6 +74,7 @@ class LicenseServer:
 
     def run(self) -> None:
         """Serve until `stop` is called. Raises PalError on a startup failure or fatal error."""
+        shorten_switch_interval()
         with (
             asyncio.Runner(loop_factory=lambda: self._loop) as runner,
             reword_errors(self._settings),

@@ -29,6 +29,7 @@ from palclient.licenses.file.signing import SignatureStatus, check_signature, pa
 from palclient.licenses.options.reader import OptionsFile, check_options
 from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token, sorted_diagnostics
 from palclient.text.excerpt import format_excerpt
+from palclient.text.pacing import paced
 
 MAX_POOL_SEATS = 10_000_000
 """The most seats that one feature may have. A server stores one bit for each seat."""
@@ -185,7 +186,7 @@ def _check_signatures(joined: LicenseFile, publisher: bytes | None, log: Diagnos
     signed_line = next((line for line in lines if parse_sign_value(line.sign or "")), None)
     if not (signed_line or publisher):
         return
-    for line in lines:
+    for line in paced(lines):
         status = check_signature(joined, line, by=publisher)
         location = Token(line=line.line)
         name = format_excerpt(line.name)
@@ -230,7 +231,7 @@ def _check_pools(served: LicenseFile, log: DiagnosticLog) -> None:
     """Log an error if a feature has too many seats, or if the license has no features at all."""
     unserved_lines = dict(find_unserved_lines(served))
     seats = Counter[str]()
-    for entitlement in iter_entitlements(served):
+    for entitlement in paced(iter_entitlements(served)):
         name = entitlement.name
         already_reported = seats[name] > MAX_POOL_SEATS
         if entitlement.line.line in unserved_lines or already_reported:

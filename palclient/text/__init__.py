@@ -7,4 +7,5 @@ pem.py          read keys and certificates
 diagnostics.py  collect and format errors and warnings
 excerpt.py      quote untrusted text safely in messages
 grouping.py     merge identical messages from several servers
+pacing.py       checkpoints at which a server interrupts long work for its clients
 """

@@ -7,10 +7,12 @@ import re
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple
 
+from palclient.text.pacing import paced
 from palserver import clock
+from palserver.background import run_in_background
 from palserver.licensing.handlers.usage_report import MAX_PAGE_ENTRIES
 from palserver.licensing.tracking.lingering import is_lingering
 from palserver.licensing.tracking.queue import QUEUE_POOL_PREFIX, is_queue_record
@@ -19,9 +21,6 @@ from palserver.licensing.tracking.sharing import get_feature, is_group_member
 from palserver.model.requests import ADDRESS_KEY
 from palserver.model.seats import SeatGrant, SeatRecord, require_grant
 from palserver.node.node import LicenseServerNode
-
-BATCH_SIZE = 250
-"""Rows to build before yielding to the event loop: about a millisecond of work."""
 
 CACHE_TTL_FACTOR = 20
 """The cache lifetime as a multiple of the build time, which limits rebuilds to 5% of CPU time."""
@@ -105,13 +104,14 @@ class FeatureCheckoutList:
         column = order.removeprefix("-")
         if column in SORT_KEYS and (is_admin or column != "address"):
             if (order, is_admin) not in self._sort_cache:
-                rows.sort(key=SORT_KEYS[column], reverse=order.startswith("-"))
-                self._sort_cache[order, is_admin] = rows
+                keyed_rows = [(SORT_KEYS[column](row), row) for row in paced(rows)]
+                keyed_rows.sort(key=itemgetter(0), reverse=order.startswith("-"))
+                self._sort_cache[order, is_admin] = [row for _, row in keyed_rows]
             rows = self._sort_cache[order, is_admin]
         for term in terms:
             rows = [
                 row
-                for row in rows
+                for row in paced(rows)
                 if term in row.search_text
                 or term == row.state
                 or (is_admin and term in row.address)
@@ -132,33 +132,28 @@ class CheckoutListCache:
         """Return the checkouts by feature. For a large table, they can be a few seconds old."""
         async with self._lock:
             if clock.elapsed_s() >= self._expires_at:
-                self._by_feature, cpu_time_s = await _group_by_feature(
-                    list(self._node.held_checkouts())
+                self._by_feature, cpu_time_s = await run_in_background(
+                    _group_by_feature, list(self._node.held_checkouts())
                 )
                 self._expires_at = clock.elapsed_s() + CACHE_TTL_FACTOR * cpu_time_s
         return self._by_feature
 
 
-async def _group_by_feature(
+def _group_by_feature(
     seats: list[SeatRecord],
 ) -> tuple[dict[str, FeatureCheckoutList], float]:
     """Convert seat records to display rows, grouped by licensed feature and oldest first.
 
-    Works in batches so that a large table does not block the event loop. Also returns the CPU time
-    used, which determines how long the result is cached.
+    Also returns the CPU time used, which determines how long the result is cached.
     """
     by_feature: dict[str, FeatureCheckoutList] = defaultdict(FeatureCheckoutList)
     seats.sort(key=attrgetter("seq"))  # Sequence numbers give the checkout order.
-    cpu_time_s = 0.0
-    for start in range(0, len(seats), BATCH_SIZE):
-        started_at = time.thread_time()
-        for seat in seats[start : start + BATCH_SIZE]:
-            if seat.feature != REMOVED_POOL:  # Skip the tombstones of removed checkouts.
-                feature = get_feature(seat).removeprefix(QUEUE_POOL_PREFIX)
-                by_feature[feature].add(_build_row(seat))
-        cpu_time_s += time.thread_time() - started_at
-        await asyncio.sleep(0)
-    return dict(by_feature), cpu_time_s
+    started_at = time.thread_time()
+    for seat in paced(seats):
+        if seat.feature != REMOVED_POOL:  # Skip the tombstones of removed checkouts.
+            feature = get_feature(seat).removeprefix(QUEUE_POOL_PREFIX)
+            by_feature[feature].add(_build_row(seat))
+    return dict(by_feature), time.thread_time() - started_at
 
 
 def _build_row(seat: SeatRecord) -> CheckoutRow:

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from starlette.responses import Response
 
+from palclient.text.pacing import paced
+from palserver.background import run_in_background
 from palserver.config.message_context import replace_flags_with_ini_keys
 from palserver.console.holders import CheckoutListCache, FeatureCheckoutList
 from palserver.console.page_request import ConsoleRequest
-from palserver.licensing.rules.option_rules import build_option_rules
 from palserver.model.alerts import ServerHealth
 from palserver.model.license_lines import (
     PoolLicenseLine,
@@ -61,6 +64,7 @@ class OverviewPage:
     def __init__(self, node: LicenseServerNode) -> None:
         self._node = node
         self._checkouts = CheckoutListCache(node)
+        self._lock = asyncio.Lock()  # Anonymous visitors must not occupy all background threads.
 
     async def show(self, request: ConsoleRequest) -> Response:
         """Render the home page, including seats and licenses only if the visitor may view them.
@@ -68,17 +72,28 @@ class OverviewPage:
         The query parameters ``q``, ``feature``, ``sort`` and ``skip`` search, filter, sort and
         paginate the checkouts. ``all`` removes the limit on the number of features.
         """
+        async with self._lock:
+            return await self._render(request)
+
+    async def _render(self, request: ConsoleRequest) -> Response:
         node = self._node
         is_admin = bool(request.session_token)
         can_view_usage = _can_view_usage(request)
         has_seat_data = node.state() in {"master", "standby", "starting"}
         features = []
         if can_view_usage and has_seat_data:
-            features = list(_search_features(request, await self._checkouts.read()))
+            checkouts = await self._checkouts.read()
+            matches = _search_features(request, node.pool_usage(), checkouts)
+            features = await run_in_background(list[dict[str, Any]], matches)
+            for feature in features:
+                feature["in_use"] = node.seats_in_use(feature["name"])
         licenses = []
         if is_admin or (can_view_usage and has_seat_data):
-            licenses = _build_license_rows(node, is_admin=is_admin)
-        return request.render(
+            licenses = await run_in_background(
+                partial(_build_license_rows, node, is_admin=is_admin)
+            )
+        render = partial(
+            request.render,
             "overview",
             **_build_feature_context(features, show_all=bool(request.field("all"))),
             **_build_status_context(node),
@@ -88,6 +103,7 @@ class OverviewPage:
             licenses=licenses[:MAX_LICENSE_ROWS],
             more_licenses=len(licenses) - MAX_LICENSE_ROWS,
         )
+        return await run_in_background(render)
 
 
 def _build_feature_context(features: list[dict[str, Any]], *, show_all: bool) -> dict[str, Any]:
@@ -189,16 +205,18 @@ def _describe_servers(
 
 
 def _search_features(
-    request: ConsoleRequest, checkouts_by_feature: Mapping[str, FeatureCheckoutList]
+    request: ConsoleRequest,
+    pool_usage: Sequence[Any],
+    checkouts_by_feature: Mapping[str, FeatureCheckoutList],
 ) -> Iterator[dict[str, Any]]:
     """Yield the seat counts and matching checkouts of each feature that matches the search."""
     node = request.node
     is_admin = bool(request.session_token)
     selected_feature = request.field("feature")
     no_checkouts = FeatureCheckoutList()
-    pools = {pool["feature"]: pool for pool in node.pool_usage()} or _summarize_licensed_pools(node)
+    pools = {pool["feature"]: pool for pool in pool_usage} or _summarize_licensed_pools(node)
     terms = request.field("q").casefold().split()[:MAX_SEARCH_TERMS]
-    for name in {**pools, **checkouts_by_feature}:
+    for name in paced({**pools, **checkouts_by_feature}):
         if selected_feature and name != selected_feature:
             continue
         checkouts = checkouts_by_feature.get(name, no_checkouts)
@@ -212,7 +230,6 @@ def _search_features(
                 "checkouts": matches,
                 "total": pool.get("total", 0),
                 "reserved": pool.get("reserved", 0),
-                "in_use": node.seats_in_use(name),
                 "borrowed": checkouts.counts["borrowed"],
                 "queued": checkouts.counts["queued"],
             }
@@ -223,14 +240,9 @@ def _summarize_licensed_pools(node: LicenseServerNode) -> dict[str, dict[str, An
 
     Only the master has live totals and reservations, so a standby adds up the license file's lines.
     """
-    config = node.config
-    # The options file only matters here if it caps overdraft seats (extras beyond those purchased).
-    has_overdraft = any(line.is_overdraft for lines in config.lines.values() for line in lines)
-    rules = None
-    if config.options and has_overdraft:
-        rules = build_option_rules(config.options, config.lines)
+    rules = node.files.rules
     pools = {}
-    for feature, lines in config.lines.items():
+    for feature, lines in paced(node.files.lines.items()):
         max_overdraft = rules.max_overdraft(feature) if rules else None
         pools[feature] = summarize_pool(lines, node.license_time_s(), max_overdraft)
     return pools
@@ -245,7 +257,7 @@ def _build_license_rows(node: LicenseServerNode, *, is_admin: bool) -> list[dict
     now_s = node.license_time_s()
     warning_period_s = node.settings.warning_period_s
     rows = []
-    for feature, lines in node.files.lines.items():
+    for feature, lines in paced(node.files.lines.items()):
         if not is_admin and not has_overlapping_orders(lines):
             rows.append(_build_total_row(feature, lines, now_s, warning_period_s))
             continue

@@ -15,6 +15,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
 from palclient.text.excerpt import escape_unprintable
+from palclient.text.pacing import paced
 from palserver import clock
 from palserver.events.event import format_local_time
 from palserver.node.node import LicenseServerNode
@@ -107,7 +108,8 @@ class ConsoleRequest:
             "now_s": clock.wall_s(),
             "zone": time.strftime("UTC%z", time.localtime(clock.wall_s())),
         }
-        text = _TEMPLATES.get_template(f"{name}.html").render(base_context | values)
+        template = _TEMPLATES.get_template(f"{name}.html")
+        text = "".join(paced(template.generate(base_context | values)))
         # File names on the page may contain undecodable bytes.
         return HTMLResponse(text.encode(errors="replace"), status)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
 from dataclasses import asdict
 from datetime import date, timedelta
@@ -11,7 +10,9 @@ from typing import Any
 from markupsafe import Markup
 from starlette.responses import Response
 
+from palclient.text.pacing import paced
 from palserver import clock
+from palserver.background import run_in_background
 from palserver.console.page_request import ConsoleRequest
 from palserver.events.event import ADMIN_EVENT_KINDS, MAX_TIMESTAMP_US, EventQuery, parse_time
 from palserver.history.groups import has_host_groups
@@ -72,7 +73,7 @@ async def show_usage(request: ConsoleRequest) -> Response:
     except ValueError:
         return _render_date_range_error(request)
     report = await _load_report(request, since, until, by_group=True)
-    return await asyncio.to_thread(_render_usage, request, report, since, until)
+    return await run_in_background(_render_usage, request, report, since, until)
 
 
 def _render_usage(
@@ -84,7 +85,10 @@ def _render_usage(
     names = [name for name in days if not selected_feature or name == selected_feature]
     charted = [name for name in names if any(day["limit"] or day["peak"] for day in days[name])]
     # Charts contain only numbers and dates, so they need no escaping.
-    charts = {name: Markup("".join(render_chart(days[name]))) for name in charted[:MAX_CHARTS]}  # noqa: S704
+    charts = {
+        name: Markup("".join(paced(render_chart(days[name]))))  # noqa: S704
+        for name in charted[:MAX_CHARTS]
+    }
     return request.render(
         "usage",
         report=report,
@@ -104,7 +108,7 @@ async def send_csv(request: ConsoleRequest) -> Response:
     except ValueError:
         return _render_date_range_error(request)
     report = await _load_report(request, since, until, by_group=request.field("by") == "group")
-    text = await asyncio.to_thread(format_csv, report)
+    text = await run_in_background(format_csv, report)
     headers = {"content-disposition": f'attachment; filename="seats-{since}-{until}.csv"'}
     return Response(text.encode("utf-8-sig"), headers=headers, media_type="text/csv")
 
@@ -137,6 +141,6 @@ async def _load_report(
         options = None
     query = {"since": since, "until": until, "hosts": has_host_groups(options)}
     peer_history = await request.run_command("history", query)
-    return await asyncio.to_thread(
+    return await run_in_background(
         build_report, node.settings.state_dir, peer_history, since, until, options
     )

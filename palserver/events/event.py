@@ -9,6 +9,7 @@ from datetime import UTC, date, datetime, timedelta
 from typing import Any, NamedTuple
 
 from palclient.text.excerpt import escape_as_word
+from palclient.text.pacing import paced
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model.problems import format_utc
 from palserver.model.seats import SeatGrant
@@ -112,7 +113,9 @@ def _describe_event(usage: UsageEvent) -> str:
 
 def merge_events(events: Iterable[Mapping[str, Any]], limit: int) -> list[Mapping[str, Any]]:
     """Merge events from several servers, newest first, without duplicates from cloned machines."""
-    unique = {tuple(map(event.get, AuditEvent._fields)): event for event in reversed(list(events))}
+    unique = {
+        tuple(map(event.get, AuditEvent._fields)): event for event in paced(reversed(list(events)))
+    }
     return sorted(unique.values(), key=lambda event: -event["at_us"])[:limit]
 
 

@@ -14,6 +14,7 @@ from typing import Any
 from palclient.errors import ConfigError
 from palclient.platforms.files import create_private_database
 from palclient.text.excerpt import escape_unprintable
+from palclient.text.pacing import paced
 from palserver.events.event import MAX_TIMESTAMP_US, AuditEvent, EventQuery
 
 EVENTS_FILE = "events.db"
@@ -156,7 +157,7 @@ def read_events(state_dir: Path, query: EventQuery) -> list[dict[str, Any]]:
             return []
         with closing(sqlite3.connect(path)) as db:
             rows = db.execute(_SELECT_EVENTS, parameters) if _check_schema_version(db) else ()
-            return [AuditEvent._make(row)._asdict() for row in rows]
+            return [AuditEvent._make(row)._asdict() for row in paced(rows)]
     except (OSError, sqlite3.Error) as error:
         raise ConfigError(
             f"Cannot read {path}: {getattr(error, 'strerror', error)}.",

@@ -13,6 +13,7 @@ from typing import Any
 
 from palclient.errors import PalError
 from palserver import clock
+from palserver.background import run_in_background
 from palserver.events.event import AuditEvent, EventQuery, build_audit_event
 from palserver.events.file import EventDatabase, read_events
 from palserver.licensing.usage_log import UsageEvent
@@ -84,7 +85,7 @@ class EventLog:
         if self.is_failing or self.error_suppressor.has_failed_recently:
             warnings = [f"Recent events from {server} are missing because writing them failed."]
         try:
-            events = await asyncio.to_thread(read_events, self._state_dir, query)
+            events = await run_in_background(read_events, self._state_dir, query)
         except PalError as error:
             events = []
             warnings = [f"Events from {server} are missing. {error.message}"]

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from palclient.file_in_use import rename_with_retries
 from palclient.platforms.files import create_private_database
+from palclient.text.pacing import paced
 from palserver.history.file import HistoryDatabase
 from palserver.history.usage_counter import ALL_USERS, UsageRow
 
@@ -72,7 +73,7 @@ def offset_duplicates(snapshots: Sequence[Sequence[UsageRow]]) -> Iterator[Usage
             # Per-user rows cover the whole period, so they match regardless of their date.
             day = row.day if row.user == ALL_USERS else ""
             duplicates[day, row.feature, row.user].append(row)
-    for rows in duplicates.values():
+    for rows in paced(duplicates.values()):
         if len(rows) > 1:
             columns = zip(*(row.counters for row in rows), strict=True)
             corrections = [max(column) - sum(column) for column in columns]

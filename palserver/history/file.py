@@ -14,6 +14,7 @@ from pathlib import Path
 from palclient.errors import ConfigError
 from palclient.platforms.files import create_private_database
 from palclient.platforms.ownership import explain_unwritable
+from palclient.text.pacing import paced
 from palserver.history.usage_counter import ALL_USERS, UsageRow, local_day
 
 HISTORY_FILE = "history.db"
@@ -149,7 +150,7 @@ def read_rows(
         with closing(sqlite3.connect(path)) as db:
             _check_version(db)
             parameters = {"since": since, "until": until or date.max.isoformat(), "all": ALL_USERS}
-            return list(map(UsageRow._make, db.execute(_SELECT_SQL, parameters)))
+            return list(map(UsageRow._make, paced(db.execute(_SELECT_SQL, parameters))))
     except (OSError, sqlite3.Error) as error:
         advice = "Run this command as the server's user, with the server's --state-dir."
         if isinstance(error, _NewerSchemaError):

@@ -15,6 +15,7 @@ from typing import Any
 from palclient.errors import ConfigError, explain
 from palclient.licenses.options.names import is_like_address
 from palclient.licenses.options.reader import OptionsFile, make_matcher, read_options_file
+from palclient.text.pacing import paced
 from palserver.history.usage_counter import ALL_USERS, UsageRow
 from palserver.model.addresses import normalize_ip_address
 from palserver.model.timing import HOUR_S
@@ -75,7 +76,7 @@ def summarize_by_group(
     cannot be derived from its members' peaks.
     """
     total_s = defaultdict[str, float](float)
-    for row in rows:
+    for row in paced(rows):
         total_s[row.feature] += row.seat_s if row.user == ALL_USERS else 0.0
     user_rows = [row for row in rows if row.user != ALL_USERS]
     table = [
@@ -91,7 +92,7 @@ def summarize_by_group(
             "queued": sum(row.queued for row in usage),
         }
         for kind, member_rows in (("GROUP", user_rows), ("HOST_GROUP", host_rows))
-        for (feature, name), usage in _sort_into_groups(options, kind, member_rows).items()
+        for (feature, name), usage in paced(_sort_into_groups(options, kind, member_rows).items())
     ]
     return sorted(table, key=lambda row: (row["feature"], row["type"], -row["hours"], row["group"]))
 
@@ -118,7 +119,7 @@ def _sort_into_groups(
         client = {"user": member, "host": host, "address": normalize_ip_address(address)}
         return [name for _, name in matcher.find(client)] or [NO_GROUP]
 
-    for row in rows:
+    for row in paced(rows):
         for name in find_groups(row.user):
             grouped[row.feature, name].append(row)
     return grouped

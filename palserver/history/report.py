@@ -13,6 +13,7 @@ from typing import Any
 
 from palclient.licenses.options.reader import OptionsFile
 from palclient.text.excerpt import escape_unprintable
+from palclient.text.pacing import paced
 from palserver.history.file import HOSTS_FILE, read_rows
 from palserver.history.groups import check_host_coverage, has_host_groups, summarize_by_group
 from palserver.history.usage_counter import ALL_USERS, UsageRow
@@ -87,7 +88,7 @@ def build_report(
     ``peer_history`` is the result of the ``history`` admin command. If ``options`` is given, the
     report also breaks usage down by the groups that it defines.
     """
-    peer_rows = list(map(UsageRow._make, peer_history["rows"]))
+    peer_rows = list(map(UsageRow._make, paced(peer_history["rows"])))
     warnings = list(peer_history["missing"])
     if until:
         # Release 0.2.0 ignores ``until``, and its per-user sums cannot be split by date.
@@ -100,7 +101,7 @@ def build_report(
     host_rows: list[UsageRow] = []
     if has_host_groups(options):
         host_rows = read_rows(state_dir, since, until, HOSTS_FILE)
-        host_rows += map(UsageRow._make, peer_history.get("host_rows", ()))
+        host_rows += map(UsageRow._make, paced(peer_history.get("host_rows", ())))
         warnings += check_host_coverage(rows, host_rows)
     return replace(summarize(rows, warnings), groups=summarize_by_group(options, rows, host_rows))
 
@@ -109,7 +110,7 @@ def _aggregate(rows: Iterable[UsageRow], *group_by: str) -> list[ReportRow]:
     """Total the usage rows by the given fields, like SQL's GROUP BY, to form a report table."""
     groups = defaultdict(list)
     key = attrgetter(*group_by)
-    for row in rows:
+    for row in paced(rows):
         groups[key(row)].append(row)
     return [
         {
@@ -122,7 +123,7 @@ def _aggregate(rows: Iterable[UsageRow], *group_by: str) -> list[ReportRow]:
             "no_seat": sum(row.no_seat for row in group),
             "queued": sum(row.queued for row in group),
         }
-        for _, group in sorted(groups.items())
+        for _, group in paced(sorted(groups.items()))
     ]
 
 
@@ -160,7 +161,7 @@ def format_csv(report: HistoryReport) -> str:
     writer = csv.DictWriter(text, columns, quoting=csv.QUOTE_NONNUMERIC)
     writer.writeheader()
     for grouping, rows in report.tables().items():
-        for row in rows:
+        for row in paced(rows):
             cells = {name: _escape_formula(value) for name, value in row.items()}
             writer.writerow({"by": grouping} | cells)
     return text.getvalue()

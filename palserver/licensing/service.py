@@ -27,7 +27,7 @@ from palserver.licensing.rules.option_rules import OptionsFileRuleIndex
 from palserver.licensing.term_state import MasterTermState
 from palserver.licensing.tracking.expiry import MAX_EXPIRY_CHECKS
 from palserver.licensing.tracking.queue import QUEUED_PREFIX
-from palserver.licensing.tracking.removal import build_tombstones, iter_user_grants
+from palserver.licensing.tracking.removal import build_tombstones
 from palserver.licensing.tracking.sharing import SUITE_PREFIX
 from palserver.licensing.usage_log import UsageEvent, request_event
 from palserver.model import timing
@@ -155,10 +155,6 @@ class LicenseRequestDispatcher:
         state.table.set_features(config.features)
         state.counts = None
         state.get_seat_counts()  # Start recounting under the new rules.
-
-    def find_checkout_ids(self, feature: str, user: str, host: str | None) -> list[str]:
-        """Scan the table for a user's checkouts of a feature on ``host``, or any host if None."""
-        return [grant.id for grant in iter_user_grants(self.state.table, feature, user, host)]
 
     def remove_checkouts(
         self, checkout_ids: Iterable[str], *, force: bool, now: float

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import asdict
 from typing import Any, cast
 
 from palclient.errors import ConfigError, PalError
 from palclient.text.excerpt import escape_as_word
+from palclient.text.pacing import paced
 from palserver import clock
+from palserver.background import run_in_background
 from palserver.config.changes.comparison import (
     FORCE_ADVICE,
     ConfigComparison,
@@ -28,9 +29,12 @@ from palserver.config.split_brain.server_history import MembershipHistory
 from palserver.events.event import EventQuery
 from palserver.licensing.checks.address_families import address_family_alerts
 from palserver.licensing.checks.dry_run import PredictedDenial
+from palserver.licensing.tracking.removal import find_checkout_ids
+from palserver.licensing.tracking.sharing import get_feature
 from palserver.model.alerts import Alert
 from palserver.model.license_lines import count_seats, describe_seats, valid_spans
 from palserver.model.matched_text import UNKNOWN_COMMAND
+from palserver.model.seats import SeatRecord, require_grant
 from palserver.node.master import NOT_COMMITTED, ResponseFuture
 from palserver.node.monitors.change_warnings import ConfigChangeMonitor
 from palserver.node.monitors.config_files import ConfigFileMonitor
@@ -82,7 +86,7 @@ class AdminCommandHandler:
                 flags = {name: bool(arguments.get(name)) for name in ("force", "preview")}
                 return await self.reread(**flags)
             case "served":
-                return self._describe_active_config()
+                return await self._describe_active_config()
             case "remove":
                 return await self.remove(**arguments)
             case "history":
@@ -94,13 +98,13 @@ class AdminCommandHandler:
                 return await self._store_password(decode_password(arguments))
         raise PalError(f"The running server {UNKNOWN_COMMAND} {command}.", advice="Restart it.")
 
-    def _describe_active_config(self) -> Mapping[str, object]:
+    async def _describe_active_config(self) -> Mapping[str, object]:
         """Report the active configuration and checkouts, for comparison with new files."""
         settings = self._node.settings
-        checkouts = summarize_checkouts(self._node.held_checkouts())
+        usage = await self._summarize_client_usage()
         return {
-            "served": asdict(self.file_monitor.active_config),
-            "held": checkouts,
+            "served": self.file_monitor.active_config.to_json(),
+            "held": usage.held,
             "key": settings.server_key and str(settings.server_key),
             "config": settings.config and str(settings.config),
             "port": self._port,
@@ -132,8 +136,9 @@ class AdminCommandHandler:
             self._compare_server_keys(plan.after_reread),
             self.previous_servers.preview(plan.after_reread, probe_again=probe_again),
         )
-        usage = self._summarize_client_usage()
-        impact = assess_change(
+        usage = await self._summarize_client_usage()
+        impact = await run_in_background(
+            assess_change,
             self.file_monitor.active_config,
             new_config,
             usage,
@@ -144,10 +149,10 @@ class AdminCommandHandler:
         changes = [*impact.changes, *key_diff.changes, *_describe_setting_changes(plan)]
         return impact._replace(changes=changes, problems=[*impact.problems, *key_diff.problems])
 
-    def _summarize_client_usage(self) -> ClientUsage:
+    async def _summarize_client_usage(self) -> ClientUsage:
         """Return the current checkouts, and any old cluster addresses that clients may use."""
         return ClientUsage(
-            summarize_checkouts(self._node.held_checkouts()),
+            await run_in_background(summarize_checkouts, list(self._node.held_checkouts())),
             recent_triad=self.change_warnings.recent_triad(),
         )
 
@@ -326,7 +331,8 @@ class AdminCommandHandler:
         if master is None or master.is_read_only:
             raise PalError("This server cannot release seats right now.", advice=advice)
         result: dict[str, list[object]] = {"removed": [], "borrowed": []}
-        ids = master.service.find_checkout_ids(feature, user, host)
+        held = list(master.held_checkouts())
+        ids = await run_in_background(find_checkout_ids, held, feature, user, host)
         for start in range(0, len(ids), REMOVAL_BATCH_SIZE):
             future: ResponseFuture = asyncio.get_running_loop().create_future()
             if master.is_serving:
@@ -344,7 +350,8 @@ class AdminCommandHandler:
                 entries.extend(cast("list[object]", response.body[name]))
         if any(result.values()):
             return result
-        return {**result, "similar": _find_similar_holders(master.holders(feature), user, host)}
+        similar = await run_in_background(_find_similar_holders, held, feature, user, host)
+        return {**result, "similar": similar}
 
     async def history(self) -> Mapping[str, object]:
         """Handle the ``history`` command: flush usage data to disk so that a report can read it.
@@ -374,7 +381,7 @@ def _log_reread(files: LoadedConfigFiles, impact: ChangeImpact, *, force: bool) 
 
 
 def _find_similar_holders(
-    holders: Iterable[Mapping[str, Any]], user: str, host: str | None
+    held: Iterable[SeatRecord], feature: str, user: str, host: str | None
 ) -> list[list[str]]:
     """Suggest ``[user, host]`` pairs that the administrator may have meant to type.
 
@@ -384,10 +391,11 @@ def _find_similar_holders(
     def matches(name: str, query: str | None) -> bool:
         return query is None or escape_as_word(name).casefold() == escape_as_word(query).casefold()
 
+    holders = (require_grant(seat).holder for seat in paced(held) if get_feature(seat) == feature)
     names = {(holder["user"], holder.get("host") or "") for holder in holders}
     return sorted(
         [holder_user, holder_host]
-        for holder_user, holder_host in names
+        for holder_user, holder_host in paced(names)
         if matches(holder_user, user) and matches(holder_host, host)
     )
 

@@ -11,18 +11,17 @@ Each decision that changes seats is an *operation*, numbered consecutively withi
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from http import HTTPStatus
-from typing import Any
 
 from palserver import clock
 from palserver.events.causes import CheckoutDenialExplainer
 from palserver.history.recorder import Change
 from palserver.licensing.decision import RequestDecision
-from palserver.licensing.rules.option_rules import build_option_rules
+from palserver.licensing.rules.option_rules import OptionsFileRuleIndex, build_option_rules
 from palserver.licensing.service import LicenseRequestDispatcher
-from palserver.licensing.tracking.sharing import get_feature
+from palserver.licensing.tracking.seat_counts import RECOUNT_BATCH_SIZE
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model import timing
 from palserver.model.clock_trust import CLOCK_JUMP_THRESHOLD_S
@@ -35,7 +34,6 @@ from palserver.model.seats import (
     RecordVersion,
     SeatRecord,
     first_fencing_token,
-    require_grant,
 )
 from palserver.store.base import MasterTerm, SeatStore
 
@@ -161,18 +159,11 @@ class MasterRequestProcessor:
         """Count a feature's held seats."""
         return self._table.seats_in_use(feature)
 
-    def holders(self, feature: str) -> Iterator[dict[str, Any]]:
-        """Yield the holders of a feature. Scans the whole table."""
-        return (
-            require_grant(seat).holder
-            for seat in self._table.held_checkouts()
-            if get_feature(seat) == feature
-        )
-
-    def reconfigure(self, config: NodeConfig) -> None:
+    def reconfigure(self, config: NodeConfig, rules: OptionsFileRuleIndex | None) -> None:
         """Apply a new license and options."""
-        rules = build_option_rules(config.options, config.lines) if config.options else None
         self.service.reconfigure(config, rules)
+        if counts := self.service.state.counts:
+            counts.batch_size = RECOUNT_BATCH_SIZE
         self._schedule_expiry()
 
     def tick(self, config: NodeConfig, extended_ttl_s: float = 0.0) -> None:

@@ -15,6 +15,7 @@ from itertools import count
 from typing import Any
 
 from palserver import clock
+from palserver.background import record_client_request
 from palserver.config.files.access_keys import check_access_key_exposure
 from palserver.config.files.loader import LoadedConfigFiles
 from palserver.config.host.machine import get_server_host
@@ -143,7 +144,7 @@ class LicenseServerNode:
         self.name = format_server_name((get_server_host(files.server), self._port))
         self.history.configure(files.options)
         if self._master:
-            self._master.reconfigure(self.config)
+            self._master.reconfigure(self.config, files.rules)
             self.update_history()
         self._alert_logged_at.clear()  # Log all active alerts again.
         for message in (*files.lint_messages, *self.settings.override_warnings):
@@ -259,6 +260,7 @@ class LicenseServerNode:
         A non-master may hold the request until a master is elected. Cancel the future to drop it.
         """
         loop = asyncio.get_running_loop()
+        record_client_request(loop)
         future: ResponseFuture = loop.create_future()
         self.update_active_license_lines()
         if isinstance(call.request, Status):
@@ -367,6 +369,9 @@ class LicenseServerNode:
     def is_store_lagging(self) -> bool:
         """Whether clients must be throttled so that the store has time to keep the master lease."""
         return False
+
+    async def wait_for_lease_renewal(self) -> None:
+        """Wait for the moment at which the process can stall the longest. Triad only."""
 
     def health(self) -> str:
         """Return `state`, unless another problem prevents this server from granting seats."""

@@ -21,6 +21,8 @@ from typing import Any
 from palclient.errors import ConfigError, PalError
 from palclient.platforms.files import open_private
 from palclient.text.excerpt import escape_unprintable
+from palserver.background import run_in_background
+from palserver.model.paced_json import encode_json
 from palserver.state_dir.json_file import read_json
 
 ADMIN_FILE = "admin.json"
@@ -49,7 +51,9 @@ async def accept_commands(state_dir: Path, execute: CommandHandler) -> AsyncIter
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 client_secret, _, request = (await reader.readline()).partition(b" ")
             if hmac.compare_digest(client_secret, secret.encode()):
-                writer.write(json.dumps(await execute_request(execute, request)).encode() + b"\n")
+                response = await execute_request(execute, request)
+                text = await run_in_background(encode_json, response)
+                writer.write(text.encode() + b"\n")
 
     with closing(await asyncio.start_server(handle_connection, HOST, 0)) as server:
         _write_admin_file(state_dir / ADMIN_FILE, server.sockets[0].getsockname()[1], secret)

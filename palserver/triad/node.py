@@ -48,6 +48,7 @@ FINAL_BACKUP_TIMEOUT_S = 1.0
 """The timeout for the history backup at shutdown. It is short because it delays the handover."""
 
 HEALTH_PUBLISH_INTERVAL_S = 1.0
+LEASE_POLL_INTERVAL_S = 0.01
 
 log = logging.getLogger("palserver")
 
@@ -366,6 +367,13 @@ class TriadNode(LicenseServerNode):
         session = self.store.session
         overdue_at = session.renewed_at + 0.4 * session.lease_ttl_s
         return overdue_at < clock.elapsed_s() < session.valid_until
+
+    async def wait_for_lease_renewal(self) -> None:
+        """Wait until the etcd lease has just been renewed, or has expired."""
+        session = self.store.session
+        valid_until = session.valid_until
+        while clock.elapsed_s() < valid_until == session.valid_until:  # noqa: ASYNC110 - rarely used
+            await asyncio.sleep(LEASE_POLL_INTERVAL_S)
 
     def on_cluster_change(self) -> None:
         """Bring this node up to date with the cluster state that was just read from etcd."""

@@ -13,5 +13,6 @@ of the other modules keep the server responsive under load.
     scheduler.py           suspend requests and TLS handshakes until `FairQueue` admits them
     handshakes.py          detect TLS handshakes, and charge their cost to the client address
     accept_queue.py        hold excess TLS connections as bare sockets during a reconnect storm
+    garbage.py             keep garbage collections short despite many connections
     reconnect_estimate.py  estimate how long clients need to reconnect after a restart or failover
 """

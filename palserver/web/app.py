@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Generator
 from time import perf_counter
 from types import coroutine
@@ -14,12 +15,13 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route, Router
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from palserver.background import run_in_background
 from palserver.console.app import ConsoleApp, is_console_request
 from palserver.node.node import LicenseServerNode
 from palserver.state_dir.admin_channel import CommandHandler
 from palserver.web.body_io import send_response
 from palserver.web.fair_queue import Priority
-from palserver.web.metrics import NodeMetricsCollector
+from palserver.web.metrics import MetricsSnapshot, NodeMetricsCollector
 from palserver.web.protocol import OVERLOADED, LicenseApiEndpoint, encode_outcome
 from palserver.web.scheduler import RequestScheduler
 
@@ -34,6 +36,7 @@ def create_app(
     registry = CollectorRegistry()
     registry.register(NodeMetricsCollector(node, scheduler))
     ProcessCollector(registry=registry)
+    metrics_lock = asyncio.Lock()  # Scrapers must not occupy all background threads.
 
     async def health(_: Request) -> Response:
         state = node.health()
@@ -41,7 +44,9 @@ def create_app(
 
     async def metrics(request: Request) -> Response:
         encode, media_type = choose_encoder(request.headers.get("accept", ""))
-        return Response(encode(registry), media_type=media_type)
+        async with metrics_lock:
+            content = await run_in_background(encode, MetricsSnapshot(registry))
+        return Response(content, media_type=media_type)
 
     routes = [Route("/healthz", health), Route("/metrics", metrics)]
     monitoring = Router(routes)

@@ -121,6 +121,14 @@ class ClientConnection(HttpToolsProtocol):
         self._manager.remove_connection(self)
         self._manager.node.plaintext_clients.discard(self)
         super().connection_lost(exc)
+        self.pipeline.clear()
+        self._release_request()
+
+    def _release_request(self) -> None:
+        """Drop the last request, whose reference cycle would keep a closed connection in memory."""
+        self.cycle = None  # type: ignore[assignment]
+        self.scope = None  # type: ignore[assignment]
+        self.headers = None  # type: ignore[assignment]
 
     def data_received(self, data: bytes) -> None:
         """Feed the HTTP parser, enforcing the limits on header size and pipelined requests."""
@@ -210,6 +218,7 @@ class ClientConnection(HttpToolsProtocol):
         self.is_waiting_for_server = False
         if not (self._is_receiving or self.pipeline or self.flow.write_paused):
             self.deadline = time.monotonic() + IDLE_TIMEOUT_S
+            self._release_request()
         if self.pipeline:
             super().on_response_complete()
         elif not self.transport.is_closing():

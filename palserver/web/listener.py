@@ -27,6 +27,7 @@ from palserver.web import connections, handshakes
 from palserver.web.accept_queue import TlsAcceptQueue
 from palserver.web.app import create_app
 from palserver.web.connections import ClientConnection
+from palserver.web.garbage import GarbageCollectionLimiter
 from palserver.web.reconnect_estimate import ReconnectTimeEstimator
 from palserver.web.scheduler import RequestScheduler
 
@@ -108,6 +109,7 @@ class WebServer:
         self._accept_tasks: list[asyncio.Task[None]] = []
         self._has_warned_full = False
         self._reconnect_estimator = ReconnectTimeEstimator()
+        self._garbage_limiter = GarbageCollectionLimiter(node.wait_for_lease_renewal)
         # TLS sockets queue for a handshake slot. The dict maps slot holders to their addresses.
         self._accept_queue = TlsAcceptQueue(self._admit)
         self._handshake_slots: dict[ClientConnection, str] = {}
@@ -140,6 +142,7 @@ class WebServer:
             self._accept_queue.sweep()
             self.scheduler.fair_queue.prune_idle_buckets(time.perf_counter())
             await self._update_adaptive_ttl()
+            await self._garbage_limiter.update(len(self._keepalive))
 
     async def _update_adaptive_ttl(self) -> None:
         """Adapt the lease TTL, so that all clients can reconnect in time after a failover."""

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, InfoMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from palclient.text.pacing import paced
 from palserver.node.node import LicenseServerNode
 from palserver.web.scheduler import RequestScheduler
 
@@ -70,6 +71,17 @@ class NodeMetricsCollector(Collector):
         yield GaugeMetricFamily("palserver_master", "1 on the master.", int(bool(node.master)))
         role_labels = {"role": node.files.role.value, "state": node.state()}
         yield InfoMetricFamily("palserver_role", "The role and state of this server.", role_labels)
+
+
+class MetricsSnapshot(Collector):
+    """Metrics that were read on the event loop, so that a background job can encode them."""
+
+    def __init__(self, source: Collector) -> None:
+        self._metrics = list(source.collect())
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the stored metrics."""
+        yield from paced(self._metrics)
 
 
 def _gauge_by_feature(name: str, description: str, values: Mapping[str, float]) -> Metric:

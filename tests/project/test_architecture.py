@@ -69,6 +69,8 @@ PURITY_EXCEPTIONS = (
     "palclient.licenses.computer",
     "palclient.licenses.server_host",
     "palclient.licenses.replaced_license",
+    # It may pause a server's background job, but never changes a result.
+    "palclient.text.pacing",
     # They apply the faults, which the other modules of their package describe.
     "fakeserver.faults.injector",
     "fakeserver.faults.connections",

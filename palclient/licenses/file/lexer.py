@@ -19,6 +19,7 @@ from palclient.text.decoding import count_line_ends, decode_bytes, detect_wide_e
 from palclient.text.diagnostics import DiagnosticLog, Token
 from palclient.text.excerpt import format_excerpt
 from palclient.text.lexical import LINE_END
+from palclient.text.pacing import paced
 from palclient.text.source import FileFormatSpec, FileSource, read_source, reject_nul_bytes
 
 SIZE_LIMIT_BYTES = 4 << 20  # 10,000 FEATURE lines of 400 bytes, more than any vendor sells.
@@ -187,7 +188,7 @@ def read_logical_lines(
 
 def _read_physical_lines(text: str, log: DiagnosticLog) -> Iterator[_PhysicalLine]:
     """Yield the lines of a file, stripped of trailing whitespace and continuation backslashes."""
-    for number, line in enumerate(split_lines(text), start=1):
+    for number, line in enumerate(paced(split_lines(text)), start=1):
         stripped = line.rstrip(f"{_SPACES}\x1a")  # Ctrl-Z marks the end of a DOS file.
         if not stripped.endswith("\\"):
             yield _PhysicalLine(text=stripped, number=number)

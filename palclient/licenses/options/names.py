@@ -17,6 +17,7 @@ from palclient.licenses.options.addresses import (
     list_address_forms,
 )
 from palclient.text.lexical import list_host_spellings
+from palclient.text.pacing import paced
 
 GROUP_TYPES = ("GROUP", "HOST_GROUP")
 
@@ -105,7 +106,7 @@ class ClientNameMatcher:
         for target in dict.fromkeys(targets):
             kind, name = target
             members = groups.get(target, ()) if kind in GROUP_TYPES else (name,)
-            for member in members:
+            for member in paced(members):
                 # Clients are looked up under all spellings of their name, so one is enough here.
                 canonical_name = list_host_spellings(self._normalize(kind, member))[0]
                 patterns = [canonical_name]

@@ -32,6 +32,7 @@ from palclient.text.diagnostics import (
 )
 from palclient.text.excerpt import format_excerpt
 from palclient.text.lexical import IPV4, is_number, parse_ipv6
+from palclient.text.pacing import paced
 from palclient.text.source import FileSource
 
 LOST_LINE_ENDS = "Line breaks are missing here, so the options inside this line have no effect."
@@ -274,7 +275,7 @@ def read_options_file(source: FileSource) -> OptionsFile:
     _check_conflicts(rules, log)
     return OptionsFile(
         groups=tuple(_build_group(kind, name, lines) for (kind, name), lines in groups.items()),
-        rules=tuple(rule for line, rule in rules if not log.has_error(line.tokens)),
+        rules=tuple(rule for line, rule in paced(rules) if not log.has_error(line.tokens)),
         others=tuple(others),
         ignores_group_case=ignores_group_case,
         problems=sorted_diagnostics(log),
@@ -361,7 +362,7 @@ def _check_names(
         names += [(member_kind, member) for member in members]
         if any(member.text == group_name for member in members):
             unambiguous_groups.remove((group_kind, group_name))
-    for kind, token in names:
+    for kind, token in paced(names):
         if kind not in {*GROUP_TYPES, "PROJECT"} and not log.has_error([token]):
             check_name(kind, token, unambiguous_groups, log, is_utf8=is_utf8)
 
@@ -550,7 +551,7 @@ def _check_group_references(
     log: DiagnosticLog,
 ) -> None:
     """Log an error for each rule that refers to an undefined GROUP or HOST_GROUP."""
-    for fields in fields_by_line:
+    for fields in paced(fields_by_line):
         kind = fields["TYPE"].upper if "TYPE" in fields else ""
         if kind not in GROUP_TYPES or (kind, fields["NAME"].text) in groups:
             continue
@@ -572,7 +573,7 @@ def _get_scope(rule: OptionRule) -> tuple[object, ...]:
 def _check_conflicts(rules: Iterable[tuple[LogicalLine, OptionRule]], log: DiagnosticLog) -> None:
     """Warn about INCLUDE rules that are overridden by an EXCLUDE rule for the same name."""
     excluded_scopes = {_get_scope(rule) for _, rule in rules if rule.keyword.startswith("EXCLUDE")}
-    for line, rule in rules:
+    for line, rule in paced(rules):
         if not rule.keyword.startswith("INCLUDE"):
             continue
         exclude_all = OptionRule(keyword="EXCLUDEALL", type=rule.type, name=rule.name)
@@ -602,7 +603,7 @@ def check_options(
         feature_names |= {package.name, *(component.name for component in package.components)}
     spelling_index = SpellingIndex(feature_names)
     reserved: Counter[str] = Counter()
-    for rule in [*options.rules, *map(_convert_to_rule, options.others)]:
+    for rule in paced([*options.rules, *map(_convert_to_rule, options.others)]):
         name = rule.feature
         if name is None:
             continue

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from typing import Any, NamedTuple
 
 from palclient.licenses.enforcement import find_unserved_lines
@@ -14,6 +14,7 @@ from palclient.licenses.overlapping_orders import find_signers
 from palclient.licenses.versions import version_key
 from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import escape_as_word
+from palclient.text.pacing import paced
 from palserver.config.changes.license_diff import (
     SEAT_AND_DATE_FIELDS,
     LinesBySubject,
@@ -161,6 +162,10 @@ class ConfigSummary:
             allows_plain=data.get("allows_plain", False),
         )
 
+    def to_json(self) -> dict[str, Any]:
+        """Serialize the summary. Unlike ``asdict``, this does not copy every rule and line."""
+        return {attribute.name: getattr(self, attribute.name) for attribute in fields(self)}
+
     def valid_lines(self, feature: str, wall_s: float) -> list[LicenseLineSummary]:
         """Return the feature's license lines that are valid at ``wall_s``."""
         return [
@@ -218,7 +223,7 @@ def summarize_checkouts(seats: Iterable[SeatRecord]) -> list[FeatureCheckouts]:
     """
     counts = Counter[tuple[str, str]]()
     holders: dict[tuple[str, str], list[str]] = {}
-    for seat in seats:
+    for seat in paced(seats):
         grant = require_grant(seat)
         if not is_lingering(grant):
             key = get_feature(seat), grant.version

@@ -10,7 +10,6 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import asdict
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -208,7 +207,7 @@ def _list_harmful_effects(old: ConfigSnapshot, current: ConfigSummary, wall_s: f
 
 def _serialize_snapshot(snapshot: ConfigSnapshot) -> dict[str, object]:
     return {
-        "served": asdict(snapshot.config),
+        "served": snapshot.config.to_json(),
         **snapshot.usage._asdict(),
         "until_s": snapshot.until_s,
     }

@@ -64,6 +64,7 @@ from palserver.config.settings_lint import lint_settings
 from palserver.licensing.checks import license_check
 from palserver.licensing.checks.address_families import find_single_family_rules
 from palserver.licensing.checks.lockout import find_locked_out_features
+from palserver.licensing.rules.option_rules import OptionsFileRuleIndex, build_option_rules
 from palserver.licensing.rules.pool_lines import build_pool_lines
 from palserver.model.alerts import (
     Alert,
@@ -112,6 +113,7 @@ class LoadedConfigFiles:
         server: This server's SERVER line. ``role`` gives its position.
         lines: The served license lines of each feature.
         features: The seat count of each feature.
+        rules: The index of the options file, which takes too long to build on the event loop.
         key_path: The private key file used to sign responses.
         certificates: Keyed by purpose: ``TLS`` (presented to clients) or ``etcd``.
         etcd_member: The hosts and election timeout that managed etcd takes from the license.
@@ -136,6 +138,7 @@ class LoadedConfigFiles:
     server: ServerLine
     lines: Mapping[str, tuple[PoolLicenseLine, ...]]
     features: Mapping[str, int]
+    rules: OptionsFileRuleIndex | None
     signer: ResponseSigner | None
     tls: ssl.SSLContext | None
     key_path: Path | None = None
@@ -236,13 +239,15 @@ def _build_date_dependent_fields(
 ) -> dict[str, Any]:
     """Compute the `LoadedConfigFiles` fields that change when a license starts or expires."""
     lines = build_pool_lines(validation.license)
+    rules = build_option_rules(sources.options, lines) if sources.options else None
     return {
         "license": validation.license,
         "legacy_license": sources.select_legacy_lines(wall_s),
         "schedule": build_license_schedule(sources, validation.license, wall_s, warning_period_s),
         "lines": lines,
+        "rules": rules,
         "features": {name: count_seats(all_spans(pool)) for name, pool in lines.items()},
-        "locked_out_features": find_locked_out_features(sources.options, lines),
+        "locked_out_features": find_locked_out_features(sources.options, lines, rules),
         "single_ip_version_rules": find_single_family_rules(sources.options, lines),
         "lint_messages": tuple(_list_lint_messages(validation)),
     }

@@ -6,17 +6,27 @@ empty seat table, so the dry run does not have to duplicate the licensing rules.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import replace
+from operator import attrgetter
 from typing import NamedTuple
 
+from palclient.text.pacing import paced
 from palserver.licensing.rules.option_rules import build_option_rules
 from palserver.licensing.service import LicenseRequestDispatcher
 from palserver.licensing.tracking.lingering import is_lingering
 from palserver.licensing.tracking.sharing import SUITE_PREFIX, get_feature
 from palserver.model.node_config import NodeConfig
 from palserver.model.requests import ADDRESS_KEY, Checkout
-from palserver.model.seats import RecordVersion, SeatRecord, SeatTable, require_grant
+from palserver.model.seats import (
+    RecordVersion,
+    SeatRecord,
+    SeatTable,
+    require_grant,
+    strip_holder_metadata,
+)
+
+ACCESS_REASONS = ("excluded", "not-included")
 
 
 class PredictedDenial(NamedTuple):
@@ -37,6 +47,39 @@ class _NullWriteLog:
         return 0
 
 
+def preview_new_denials(
+    old: NodeConfig,
+    new: NodeConfig,
+    held: Collection[SeatRecord],
+    warned_ids: Collection[str],
+    wall_s: float,
+) -> dict[str, PredictedDenial]:
+    """Return the denials under ``new`` that differ from ``old``, or are among ``warned_ids``."""
+    denied = preview_denials(new, held, wall_s)
+    unwarned_ids = denied.keys() - warned_ids
+    if not unwarned_ids:
+        return denied
+    # A denial depends only on earlier checkouts, and one by an access rule on none at all, so the
+    # second replay can skip the rest.
+    shortage_ids = {key for key in unwarned_ids if denied[key].reason not in ACCESS_REASONS}
+    last_seq = max(
+        (seat.seq for seat in paced(held) if require_grant(seat).id in shortage_ids), default=-1
+    )
+    relevant = [
+        seat
+        for seat in paced(held)
+        if seat.seq <= last_seq or require_grant(seat).id in unwarned_ids
+    ]
+    already_denied = preview_denials(old, relevant, wall_s)
+    return {
+        checkout_id: denial
+        for checkout_id, denial in paced(denied.items())
+        if checkout_id in warned_ids
+        or checkout_id not in already_denied
+        or already_denied[checkout_id].reason != denial.reason
+    }
+
+
 def preview_denials(
     config: NodeConfig, held: Iterable[SeatRecord], wall_s: float
 ) -> dict[str, PredictedDenial]:
@@ -51,20 +94,21 @@ def preview_denials(
     config = replace(config, wall_epoch_s=wall_s)
     service = LicenseRequestDispatcher(config, table, log, failover_s=0.0, now=0.0, rules=rules)
     denied = {}
-    for seat in sorted(held, key=lambda seat: seat.seq):
+    for seat in paced(sorted(held, key=attrgetter("seq"))):
         grant = require_grant(seat)
         # Suite seats are not replayed, because checking out the component takes them again.
         if get_feature(seat) not in config.features or grant.id.startswith(SUITE_PREFIX):
             continue
         if is_lingering(grant):
             continue
+        holder = grant.holder_with_metadata
         request = Checkout(
             id=grant.id,
             feature=get_feature(seat),
             version=grant.version,
             count=grant.count,
-            holder=grant.holder,
-            address=str(grant.holder_with_metadata.get(ADDRESS_KEY, "")),
+            holder=strip_holder_metadata(holder),
+            address=str(holder.get(ADDRESS_KEY, "")),
             for_s=max(0.0, grant.borrowed_until - wall_s),
         )
         decision = service.handle_request(request, waited_s=0.0, now=0.0)

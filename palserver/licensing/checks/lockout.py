@@ -17,6 +17,7 @@ from math import prod
 from palclient.licenses.options.lint import can_never_match
 from palclient.licenses.options.names import is_like_address
 from palclient.licenses.options.reader import OptionRule, OptionsFile
+from palclient.text.pacing import paced
 from palserver.licensing.rules.option_rules import Holder, OptionsFileRuleIndex, build_option_rules
 from palserver.model.license_lines import PoolLicenseLine, all_spans, count_seats
 from palserver.model.requests import ADDRESS_KEY
@@ -39,23 +40,25 @@ _UNLISTED_CLIENTS = (
 
 
 def find_locked_out_features(
-    options: OptionsFile | None, pools: Mapping[str, Sequence[PoolLicenseLine]]
+    options: OptionsFile | None,
+    pools: Mapping[str, Sequence[PoolLicenseLine]],
+    rules: OptionsFileRuleIndex | None = None,
 ) -> dict[str, str]:
     """Map each feature that the options file denies to every client to an explanation.
 
     This catches configuration mistakes by evaluating the rules for sample clients: some that no
-    rule mentions, and those that the rules explicitly allow.
+    rule mentions, and those that the rules explicitly allow. ``rules`` saves indexing them again.
     """
     if options is None:
         return {}
-    rules = build_option_rules(options, pools)
+    rules = rules or build_option_rules(options, pools)
     groups = {(group.kind, group.name): group.members for group in reversed(options.groups)}
     allow_rules = defaultdict[str | None, list[OptionRule]](list)
     for rule in options.enforced_rules:
         if rule.keyword in _ALLOW_KEYWORDS:
             allow_rules[rule.feature].append(rule)
     locked_out = {}
-    for feature, lines in pools.items():
+    for feature, lines in paced(pools.items()):
         seats = count_seats(all_spans(lines))
         reason = _explain_denial(rules, feature, seats, _UNLISTED_CLIENTS[0])
         if not reason:

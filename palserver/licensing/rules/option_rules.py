@@ -16,6 +16,7 @@ from typing import NamedTuple
 from palclient.licenses.options.names import RuleTarget, is_like_address
 from palclient.licenses.options.reader import OptionRule, OptionsFile, make_matcher
 from palclient.licenses.versions import version_key
+from palclient.text.pacing import paced
 from palserver.licensing.rules.reservations import ReserveLines
 from palserver.model.addresses import normalize_ip_address
 from palserver.model.license_lines import PoolLicenseLine
@@ -110,7 +111,7 @@ class OptionsFileRuleIndex:
         self._by_target: dict[tuple[str | None, str, RuleTarget], list[OptionRule]] = {}
         # Seat quotas that apply to every user or every group, by feature.
         self._default_max_rules: dict[str | None, list[OptionRule]] = {}
-        for rule in filter(self._applies_to_licensed_version, options.enforced_rules):
+        for rule in filter(self._applies_to_licensed_version, paced(options.enforced_rules)):
             self._index_rule(rule)
         self._matcher = make_matcher(options, self._list_rule_targets(options))
         # Whether any rule depends on current usage.

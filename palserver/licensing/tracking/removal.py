@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from palclient.text.pacing import paced
 from palserver.licensing.tracking.sharing import MEMBER_POOL_PREFIX, get_feature, is_group_member
 from palserver.model.license_lines import all_spans, count_seats, covers_version
 from palserver.model.node_config import NodeConfig
@@ -26,19 +27,21 @@ This is long because a sleeping computer would try to reclaim the seat when it w
 """
 
 
-def iter_user_grants(
-    table: SeatTable, feature: str, user: str, host: str | None
-) -> Iterator[SeatGrant]:
-    """Yield a user's checkouts of a feature on ``host``, or on any host if it is None.
+def find_checkout_ids(
+    held: Iterable[SeatRecord], feature: str, user: str, host: str | None
+) -> list[str]:
+    """Find a user's checkouts of a feature on ``host``, or on any host if it is None.
 
-    This scans the whole seat table, and includes checkouts that only share another's seats.
+    This includes checkouts that only share another's seats.
     """
     pools = feature, MEMBER_POOL_PREFIX + feature
-    for seat in table.held_checkouts():
+    ids = []
+    for seat in paced(held):
         if seat.feature in pools:
             holder = require_grant(seat).holder
             if holder.get("user") == user and host in {None, holder.get("host")}:
-                yield require_grant(seat)
+                ids.append(require_grant(seat).id)
+    return ids
 
 
 def build_tombstones(

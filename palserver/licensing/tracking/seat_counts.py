@@ -16,6 +16,9 @@ from palserver.model.seats import Record, SeatRecord, SeatTable
 COUNT_BATCH_SIZE = 200
 """The number of seats to count per batch. Each takes up to 0.1 ms."""
 
+RECOUNT_BATCH_SIZE = 5
+"""The batch size after a reread. A renewal waits for several batches, an etcd call for dozens."""
+
 
 class HeldSeatCounts:
     """Counts the held seats for each MAX, RESERVE and LINGER rule in the options file."""
@@ -27,6 +30,7 @@ class HeldSeatCounts:
         `is_complete` is true.
         """
         self.rules = rules
+        self.batch_size = COUNT_BATCH_SIZE
         self._table = table
         self._held_by_quota = Counter[tuple[str, MaxSeatLimit]]()  # By (feature, quota).
         self._reservations: dict[str, ReservationCounter] = {}
@@ -46,8 +50,8 @@ class HeldSeatCounts:
         return not self._uncounted
 
     def count_next_batch(self) -> None:
-        """Continue the initial scan with up to `COUNT_BATCH_SIZE` seats."""
-        for _ in range(min(COUNT_BATCH_SIZE, len(self._uncounted))):
+        """Continue the initial scan with up to ``batch_size`` seats."""
+        for _ in range(min(self.batch_size, len(self._uncounted))):
             self._adjust_counts(self._uncounted.popitem()[1], 1)
 
     def update(self, records: Iterable[Record]) -> None:

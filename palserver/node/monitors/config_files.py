@@ -9,6 +9,7 @@ from contextlib import suppress
 
 from palclient.errors import ConfigError, PalError
 from palserver import clock
+from palserver.background import run_in_background
 from palserver.config.changes.comparison import (
     ConfigSummary,
     assume_all_in_use,
@@ -114,7 +115,7 @@ class ConfigFileMonitor:
         """
         await self._reset_change_detection()
         try:
-            self.plan, self.disk_config = await asyncio.to_thread(self._load_plan, self._loader)
+            self.plan, self.disk_config = await run_in_background(self._load_plan, self._loader)
             files = self.plan.after_reread
             _reject_topology_change(self._node.files, files)
             self._listen_error = await asyncio.to_thread(self._check_listen_address, self.plan)
@@ -124,7 +125,7 @@ class ConfigFileMonitor:
             raise
         self._retry_at = NEVER
         self.disk_alerts = self._collect_alerts(self.plan)
-        self._warn_about_changes()
+        await self._warn_about_changes()
         if files.load_error:
             raise files.load_error
         return files
@@ -135,7 +136,7 @@ class ConfigFileMonitor:
         self._retry_at = clock.elapsed_s() + RETRY_INTERVAL_S
         self._last_seen_schedule = self._node.files.schedule
 
-    def _warn_about_changes(self) -> None:
+    async def _warn_about_changes(self) -> None:
         """Publish alerts about how the files on disk differ from the active configuration.
 
         A restart could happen at any time, so assume that every feature is in use.
@@ -143,8 +144,8 @@ class ConfigFileMonitor:
         usage = ClientUsage(assume_all_in_use(self.active_config))
         wall_s = self._node.license_time_s()
         no_other_servers = PreviousServerGroups()
-        impact = assess_change(
-            self.active_config, self.disk_config, usage, no_other_servers, wall_s
+        impact = await run_in_background(
+            assess_change, self.active_config, self.disk_config, usage, no_other_servers, wall_s
         )
         problems = impact.problems
         if reduced := list_reduced_features(self.active_config, self.disk_config, wall_s):
@@ -169,7 +170,7 @@ class ConfigFileMonitor:
 
         Returns the reload plan, a config summary and any alerts. Raises PalError if unusable.
         """
-        plan, summary = await asyncio.to_thread(self._load_plan, loader, flags)
+        plan, summary = await run_in_background(self._load_plan, loader, flags)
         # A change to the etcd settings already requires a restart, so the topology may change too.
         if "with-etcd" not in plan.pending_restart and "etcd" not in plan.pending_restart:
             _reject_topology_change(self._node.files, plan.after_reread)

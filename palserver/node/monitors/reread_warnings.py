@@ -6,17 +6,17 @@ publisher key. The warnings last until the cause is gone or ``reread --force`` d
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
 from palclient.text.excerpt import escape_as_word, escape_unprintable
+from palserver.background import run_in_background
 from palserver.config.changes.comparison import signers_by_feature
 from palserver.config.changes.config_history import DISMISS_ADVICE
 from palserver.config.files.loader import LoadedConfigFiles
-from palserver.licensing.checks.dry_run import PredictedDenial, preview_denials
+from palserver.licensing.checks.dry_run import PredictedDenial, preview_new_denials
 from palserver.model.alerts import Alert, abbreviate_names
 from palserver.model.seats import require_grant
 from palserver.node.node import LicenseServerNode
@@ -68,17 +68,7 @@ class CheckoutDenialPredictor:
         warned_ids = {*self._predicted_denials, *self._ids_to_recheck}
         if new == old and not warned_ids:
             return {}
-        denied = await asyncio.to_thread(preview_denials, new, held, wall_s)
-        already_denied = (
-            await asyncio.to_thread(preview_denials, old, held, wall_s) if denied else {}
-        )
-        return {
-            checkout_id: denial
-            for checkout_id, denial in denied.items()
-            if checkout_id in warned_ids
-            or checkout_id not in already_denied
-            or already_denied[checkout_id].reason != denial.reason
-        }
+        return await run_in_background(preview_new_denials, old, new, held, warned_ids, wall_s)
 
     def detailed_alerts(
         self, denied: Mapping[str, PredictedDenial], signers: Signers

@@ -10,6 +10,7 @@ from typing import Any
 
 from palclient.errors import ConfigError, PalError
 from palserver import clock
+from palserver.background import run_in_background
 from palserver.config.changes.comparison import ConfigComparison
 from palserver.config.changes.impact import ChangeImpact
 from palserver.config.files.loader import LoadedConfigFiles
@@ -136,7 +137,7 @@ class TriadCommandHandler(AdminCommandHandler):
         ]
         warnings += [text for result in results for text in result["missing"]]
         all_events = [event for result in results for event in result["events"]]
-        events = merge_events(all_events, arguments["limit"])
+        events = await run_in_background(merge_events, all_events, arguments["limit"])
         # If the page is full, only gaps after its oldest event are relevant.
         is_page_full = events and len(events) == arguments["limit"]
         since_us = events[-1]["at_us"] if is_page_full else arguments.get("since_us", 0)

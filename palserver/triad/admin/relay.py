@@ -16,6 +16,8 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
+from palserver.background import run_in_background
+from palserver.model.paced_json import decode_json, encode_json
 from palserver.state_dir.admin_channel import CommandHandler, execute_request
 from palserver.triad.election.session import LIVE_PREFIX
 from palserver.triad.etcd.client import EtcdClient, EtcdError, KeyValue
@@ -98,7 +100,7 @@ class AdminCommandRelay:
             return None
         pages = etcd.read_pages(f"{RESPONSES_PREFIX}{request_id}/", sizes=[2])  # Chunks are large.
         chunks = [entry.value async for _, page in pages for entry in page.values()]
-        return json.loads(zlib.decompress(b"".join(chunks))) if chunks else None
+        return await run_in_background(_decode_response, chunks) if chunks else None
 
     def dispatch_requests(self) -> None:
         """Start a task for each new forwarded admin command in the last read from etcd."""
@@ -127,7 +129,7 @@ class AdminCommandRelay:
             log.exception("The %s command forwarded by another server failed.", request[0])
             failure = f"The command failed on that server: {error!r}."
             response = {"error": failure, "advice": "See its log.", "is_config": False}
-        content = await asyncio.to_thread(zlib.compress, json.dumps(response).encode())
+        content = await run_in_background(_encode_response, response)
         key = RESPONSES_PREFIX + entry.key.removeprefix(REQUESTS_PREFIX)
         try:
             # etcd limits the request size, so write chunks and then a completion marker.
@@ -137,3 +139,11 @@ class AdminCommandRelay:
             await etcd.transact([etcd.put_op(key, b"complete", entry.lease)])
         except EtcdError as error:
             log.warning("Cannot respond to another server's %s command: %s.", request[0], error)
+
+
+def _encode_response(response: Mapping[str, object]) -> bytes:
+    return zlib.compress(encode_json(response).encode())
+
+
+def _decode_response(chunks: Sequence[bytes]) -> Any:
+    return decode_json(zlib.decompress(b"".join(chunks)))

@@ -20,7 +20,10 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import Any
 
+from palclient.text.pacing import paced
+from palserver.background import run_in_background
 from palserver.history.file import HISTORY_FILE, HOSTS_FILE, RETENTION, HistoryDatabase
 from palserver.history.usage_counter import ALL_USERS, UsageRow
 from palserver.model.timing import HOUR_S
@@ -145,7 +148,7 @@ class HistoryBackup:
         return written_bytes
 
     async def _upload_day(self, version_prefix: str, history_id: str, day: str) -> int:
-        parts = await asyncio.to_thread(self._read_parts, history_id, day)
+        parts = await run_in_background(self._read_parts, history_id, day)
         # Part 0 is written last, so its presence marks the day as complete.
         for number, part in reversed(list(enumerate(parts))):
             await self._etcd.transact([self._etcd.put_op(f"{version_prefix}{number}", part)])
@@ -168,7 +171,7 @@ class HistoryBackup:
                 raise sqlite3.DatabaseError("the history was replaced")
             rows = db.execute("SELECT * FROM days WHERE day = ?", [day])
             parts = iter(lambda: rows.fetchmany(ROWS_PER_PART), [])
-            return [zlib.compress(json.dumps(part).encode()) for part in parts]
+            return [zlib.compress(json.dumps(part).encode()) for part in paced(parts)]
 
 
 async def list_backups(etcd: EtcdClient, file: Path) -> dict[str, str]:
@@ -204,7 +207,7 @@ async def read_backup(
             day = key.split("/")[2]  # Keys have the form KIND/HISTORY_ID/DAY/...
             if day != SERVER_KEY and since <= day <= (until or day):
                 days[day].append(entry.value)
-    return await asyncio.to_thread(_decode_backup, days.values())
+    return await run_in_background(_decode_backup, days.values())
 
 
 def _decode_backup(days: Iterable[list[bytes]]) -> list[UsageRow]:
@@ -213,33 +216,40 @@ def _decode_backup(days: Iterable[list[bytes]]) -> list[UsageRow]:
     Returns daily totals, plus one row per feature and user for the whole period.
     """
     totals = []
-    users = dict[tuple[str, str], UsageRow]()
+    # A year can have millions of rows, so they stay plain lists, in the order of `UsageRow`.
+    users: dict[tuple[str, str], list[Any]] = {}
     for parts in days:
-        for row in _decode_day(parts):
-            key = row.feature, row.user
-            if row.user == ALL_USERS:
+        for key, row in paced(_decode_day(parts).items()):
+            day, _, user, peak, _, seat_s, checkouts, denials, no_seat, queued = row
+            if user == ALL_USERS:
                 totals.append(row)
-            elif previous := users.get(key):
-                sums = [a + b for a, b in zip(row.counters, previous.counters, strict=True)]
-                users[key] = row.with_counters(sums, peak=max(row.peak, previous.peak))
+            elif sums := users.get(key):
+                sums[0] = day
+                sums[3] = max(peak, sums[3])
+                sums[4] = 0
+                sums[5] += seat_s
+                sums[6] += checkouts
+                sums[7] += denials
+                sums[8] += no_seat
+                sums[9] += queued
             else:
                 users[key] = row
-    return [*totals, *users.values()]
+    return list(map(UsageRow._make, paced([*totals, *users.values()])))
 
 
-def _decode_day(parts: Iterable[bytes]) -> Iterable[UsageRow]:
-    """Decode the compressed chunks of one day's usage history.
+def _decode_day(parts: Iterable[bytes]) -> dict[tuple[str, str], list[Any]]:
+    """Decode the compressed chunks of one day's usage history into rows by feature and user.
 
     They may contain several versions of a row. Counters only increase, so the maximum of each field
     is its latest value.
     """
-    rows: dict[tuple[str, str], UsageRow] = {}
-    for part in parts:
-        for row in map(UsageRow._make, json.loads(zlib.decompress(part))):
-            key = row.feature, row.user
+    rows: dict[tuple[str, str], list[Any]] = {}
+    for part in paced(parts):
+        for row in json.loads(zlib.decompress(part)):
+            key = row[1], row[2]
             previous = rows.get(key)
-            rows[key] = UsageRow._make(map(max, row, previous)) if previous else row
-    return rows.values()
+            rows[key] = list(map(max, row, previous)) if previous else row
+    return rows
 
 
 def _key_prefix(file: Path) -> str:

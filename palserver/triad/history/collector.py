@@ -5,11 +5,12 @@ Running servers send their own history. For any other server, its backup in etcd
 
 from __future__ import annotations
 
-import asyncio
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
+from palclient.text.pacing import paced
+from palserver.background import run_in_background
 from palserver.history.clones import STANDALONE_PREFIX, offset_duplicates, read_origin
 from palserver.history.file import HISTORY_FILE, HistoryDatabase, read_first_day, read_rows
 from palserver.history.usage_counter import UsageRow
@@ -56,7 +57,7 @@ class HistoryCollector:
         """Return the local history's metadata and rows for a peer's report. Raises ConfigError."""
         metadata = await self.describe()
         path = self._file.path
-        rows = await asyncio.to_thread(read_rows, path.parent, since, until, path.name)
+        rows = await run_in_background(read_rows, path.parent, since, until, path.name)
         return metadata | {"rows": rows}
 
     async def collect_peer_rows(
@@ -78,7 +79,7 @@ class HistoryCollector:
         responders = {}
         included = []
         for name, response in responses.items():
-            rows += map(UsageRow._make, response.get("rows", ()))
+            rows += await run_in_background(_parse_rows, response.get("rows", ()))
             responders[response["id"]] = name
             included.append((response["id"], max(since, response.get("first_day", oldest))))
         path = self._file.path
@@ -121,5 +122,9 @@ class HistoryCollector:
                     await read_backup(self._etcd, path, history_id, since, until)
                     for history_id, since in histories
                 ]
-                rows += offset_duplicates(snapshots)
+                rows += await run_in_background(list[UsageRow], offset_duplicates(snapshots))
         return rows
+
+
+def _parse_rows(rows: Iterable[Iterable[Any]]) -> list[UsageRow]:
+    return list(map(UsageRow._make, paced(rows)))

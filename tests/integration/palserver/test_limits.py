@@ -2,6 +2,7 @@
 
 import os
 import select
+import sys
 from contextlib import ExitStack
 from itertools import islice
 
@@ -108,3 +109,16 @@ def test_memory_and_database_size_stay_constant_under_load(server):
     # Less than one block per two checkouts.
     assert allocated_blocks[2] - allocated_blocks[1] < 6_000, allocated_blocks
     assert database_sizes[2] <= 1.1 * database_sizes[1]
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="asyncio's own transports may form cycles")
+def test_closed_connections_are_freed_without_garbage_collection(server):
+    """A large server freezes its connections, so that the collector does not see them."""
+    server.start(clock_offset_s=0)
+    server.exec_python("import gc; gc.disable()")
+    for _ in range(20):
+        server.status()
+    count = "sum(type(item).__name__ == 'ClientConnection' for item in gc.get_objects())"
+    server.exec_python(f"print('Freed:', {count} < 10, 'end', file=sys.stderr)")
+    server.wait_for_log(" end\n")
+    assert "Freed: True" in server.log

@@ -7,6 +7,7 @@ from palclient import read_license_file, read_options_file
 from palserver.licensing.rules.option_rules import build_option_rules
 from palserver.licensing.rules.pool_lines import build_pool_lines
 from palserver.licensing.service import LicenseRequestDispatcher
+from palserver.licensing.tracking.removal import find_checkout_ids
 from palserver.model.node_config import NodeConfig
 from palserver.model.record_codec import records_from_json, records_to_json
 from palserver.model.requests import Checkout, Renew, Return
@@ -130,7 +131,7 @@ class DispatcherHarness:
 
         Return how many were removed, and how many remain borrowed.
         """
-        ids = self.service.find_checkout_ids(feature, user, host)
+        ids = find_checkout_ids(self.table.held_checkouts(), feature, user, host)
         decision = self.service.remove_checkouts(ids, force=force, now=self.now)
         self._apply_records(decision.records, decision.usage_events)
         return {name: len(entries) for name, entries in decision.response.body.items()}
