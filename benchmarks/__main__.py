@@ -9,11 +9,14 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from benchmarks import (
+    admin,
     baseline,
     campus,
     inputs,
+    memory,
     move,
     outage,
     plain,
@@ -37,6 +40,11 @@ PARTS: dict[str, Callable[[int], Sequence[TimingRow | ValueRow]]] = {
     "server-signed": campus.measure_signed_responses,
     "campus": campus.measure_client_scaling,
     "relay": relay.measure_relaying,
+    "admin": admin.measure_single_server,
+    "admin-master": partial(admin.measure_triad, role="master"),
+    "admin-standby": partial(admin.measure_triad, role="standby"),
+    "garbage": memory.measure_collections,
+    "memory": memory.measure_reconnects,
     "reconnect": outage.measure_reconnects,
     "outage": outage.measure_outages,
     "runaways": runaways.measure_single_server,

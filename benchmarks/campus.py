@@ -111,23 +111,29 @@ class ClientFleet:
         # Let the server notice that the connections used for the checkouts have closed.
         time.sleep(0.1)
         # A first round of renewals opens every client's connection.
-        self._renew(size)
+        self._renew(range(size))
 
     def measure_renewal_cpu_s(self):
         """Send one round of renewals, and return the server's CPU time per renewal."""
         before_s = self._deployment.cpu_s()
-        self._renew(RENEWALS)
+        self._renew(islice(self._client_numbers, RENEWALS))
         return (self._deployment.cpu_s() - before_s) / RENEWALS
 
     def memory_kib(self):
         """Return the server's resident memory."""
         return read_resource_usage(self._deployment.master.process.pid).memory_kib
 
-    def _renew(self, count):
-        """Renew the leases of the next ``count`` clients, round-robin, connecting as needed."""
+    def reconnect(self, numbers):
+        """Close these clients' connections, and then renew their leases on new ones."""
+        for number in numbers:
+            self._sockets.pop(number).close()
+        self._renew(numbers)
+
+    def _renew(self, numbers):
+        """Renew the leases of these clients, connecting as needed."""
         port = self._deployment.master.port
         tls_context = self._deployment.site.client_tls
-        for number in islice(self._client_numbers, count):
+        for number in numbers:
             if number not in self._sockets:
                 source_address = f"127.1.{number // 250}.{number % 250 + 1}"
                 self._sockets[number] = load.connect(port, tls_context, source_address)

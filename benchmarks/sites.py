@@ -94,11 +94,13 @@ class SiteCredentials:
             certificate.private_key_and_cert_chain_pem.write_to_path(cert_file)
             self.flags += ["--tls-cert", cert_file]
 
-    def start(self, server, *flags, discard_log=True):
+    def start(self, server, *flags, discard_log=True, **options):
         """Start a single server with this site's keys and environment."""
         variables = [f"{name}={value}" for name, value in self.environment.items()]
         launcher = [*NEW_SESSION_PREFIX, "env", *variables] if variables else NEW_SESSION_PREFIX
-        return server.start(*self.flags, *flags, command_prefix=launcher, discard_log=discard_log)
+        return server.start(
+            *self.flags, *flags, command_prefix=launcher, discard_log=discard_log, **options
+        )
 
     def write_license(self, servers, vendor):
         """Write a signed license for each server. Feature X has many seats, and ONE has one.
@@ -135,6 +137,8 @@ class Deployment:
     site: SiteCredentials
     servername: str
     master: ProtocolClient
+    standbys: tuple[ProtocolClient, ...] = ()
+    etcd_url: str = ""
 
     def client(self, **arguments):
         """Return a client that accepts only signed responses."""
@@ -151,9 +155,9 @@ class Deployment:
         bodies = (load.CHECKOUT_BODY.replace(b"ann", b"user%d" % number) for number in range(seats))
         requests = map(load.checkout_request, lease_ids, bodies)
 
-        # Up to 16 connections draw from the same iterator. The responses are not needed.
+        # Up to 48 connections draw from the same iterator. The responses are not needed.
         for _ in load.send_concurrently(
-            self.master.port, [requests] * min(seats, 16), self.site.client_tls
+            self.master.port, [requests] * min(seats, 48), self.site.client_tls
         ):
             pass
         return lease_ids
@@ -164,17 +168,22 @@ class Deployment:
 
 
 @contextmanager
-def run_single_server(*flags, **site_options):
-    """Run a server with a signed license. ``site_options`` are passed to `SiteCredentials`."""
+def run_single_server(*flags, initial_state=None, **site_options):
+    """Run a server with a signed license. ``site_options`` are passed to `SiteCredentials`.
+
+    ``initial_state`` is a directory to copy to the state directory.
+    """
     with tempfile.TemporaryDirectory() as directory, ServerProcess(Path(directory)) as server:
         site = SiteCredentials(Path(directory), **site_options)
         site.write_license([server], server.vendor)
+        if initial_state:
+            shutil.copytree(initial_state, server.state_dir)
         site.start(server, *flags)
         yield Deployment(site, server.servername, server)
 
 
 @contextmanager
-def run_triad(*flags, **site_options):
+def run_triad(*flags, initial_state=None, **site_options):
     """Run a triad with a signed license on a three-member etcd cluster."""
     with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
         site = SiteCredentials(Path(directory), **site_options)
@@ -188,4 +197,8 @@ def run_triad(*flags, **site_options):
         site.write_license(triad.nodes, triad.vendor)
         for node in triad.nodes:
             node.environment = site.environment
-        yield Deployment(site, triad.servername, triad.start())
+            if initial_state:
+                shutil.copytree(initial_state, node.state_dir)
+        master = triad.start()
+        standbys = tuple(node for node in triad.nodes if node is not master)
+        yield Deployment(site, triad.servername, master, standbys, etcd.urls[0])
