@@ -125,7 +125,7 @@ class ClientConnection(HttpToolsProtocol):
         self._release_request()
 
     def _release_request(self) -> None:
-        """Drop the last request, whose reference cycle would keep a closed connection in memory."""
+        """Drop the last request, or garbage collections would visit one for every connection."""
         self.cycle = None  # type: ignore[assignment]
         self.scope = None  # type: ignore[assignment]
         self.headers = None  # type: ignore[assignment]
