@@ -52,12 +52,11 @@ _CHECKIN_SYNONYMS = frozenset({"release", "close", "aclose", "check_in"})
 class BaseLease:
     """Checked-out seats. No public method of this class sends a request or waits for a server."""
 
-    __slots__ = ("__weakref__", "_finalizer", "_first_session", "_record", "_was_entered")
+    __slots__ = ("__weakref__", "_finalizer", "_first_session", "_record")
 
     def __init__(self, session: ClusterSession, record: LeaseRecord) -> None:
         self._first_session = session
         self._record = record
-        self._was_entered = False
 
     @property
     def _session(self) -> ClusterSession:
@@ -390,14 +389,21 @@ class BaseLease:
                 " Check out a new lease for each with block.",
                 self.feature,
             )
-        elif self._was_entered and not self._session.is_inherited:
+        elif self._mark_entered() and not self._session.is_inherited:
             logs.warn_visibly(
                 ("nested lease", self.feature),
                 "%s: this lease is already in a with block. The first block to end checks it in,"
                 " and the other continues without a seat. Use only one with block for each lease.",
                 self.feature,
             )
-        self._was_entered = True
+
+    def _mark_entered(self) -> bool:
+        """Record the start of a ``with`` block, and return whether there was an earlier one."""
+        if self._record.context is None:
+            return False
+        context = get_lease_context(self._record)
+        was_entered, context.was_entered = context.was_entered, True
+        return was_entered
 
     # Hidden from type checkers, so that they report misspelled names.
     if not TYPE_CHECKING:
