@@ -46,6 +46,7 @@ from palserver.triad.election.roster import PublishedServerInfo
 from palserver.triad.history import backup, collector
 from palserver.triad.managed_etcd import divergence_monitor
 from palserver.triad.managed_etcd.divergence import Checkpoint
+from palserver.triad.messaging import messages
 from palserver.triad.monitoring import clock_exchange
 from palserver.triad.replication import lineage, rows
 from tests.compat.source_strings import string_literals
@@ -73,7 +74,14 @@ OBJECT_KEYS = {
     PublishedServerInfo: (
         "server name servers alphabetical primary_is_master digests served_digests history"
         " is_ready has_vote brings awaits stranded_clients stranded_term stepped_aside_term"
+        " earliest_return_s can_relay signing_license publisher_keys relayed_count relayed_stranded"
     ),
+    messages.BatchHeader: "token seq revision",
+    messages.RelayedRequest: (
+        "id method path body address waited_s uses_tls lists_master is_cached call key_proof"
+        " signing_license"
+    ),
+    messages.RelayedResponse: "id status body",
     lineage.SeatTableMetadata: (
         "schema cluster founded_s history forgotten servers repaired_s merged_s masters"
     ),
@@ -189,7 +197,7 @@ PRIVATE_KEYS = set()
 INI_KEYS = (
     "license state-dir options listen ttl server-key access-keys tls-cert tls-key allow-plain"
     " max-connections trusted-proxy alias warn-days node with-etcd etcd-program etcd-port etcd"
-    " etcd-prefix etcd-ca etcd-cert etcd-key etcd-login"
+    " etcd-prefix etcd-ca etcd-cert etcd-key etcd-login no-relay no-step-aside"
 )
 
 
