@@ -14,6 +14,13 @@ from typing import Any, NamedTuple, TypeVar
 
 from palserver.model.json_fields import to_json
 
+_DICTIONARY = (
+    rb'","status":200,"body":{"results":{"":{"ttl_s":120.0}},"waited_s":0.0}}{"id":"'
+    rb'","method":"POST","path":"/v1/renewals","body":"{\"ids\":[\"\"]}","address":"'
+    rb'","uses_tls":true,"lists_master":false}'
+)
+"""The fixed text of a renewal, which is too short to compress alone. It is part of the format."""
+
 
 class BatchHeader(NamedTuple):
     """The first message of each value in etcd.
@@ -71,13 +78,14 @@ def encode_message(message: Message) -> bytes:
     """Serialize a message, omitting the fields that have their default value."""
     defaults = message._field_defaults
     data = {name: value for name, value in message._asdict().items() if value != defaults.get(name)}
-    return zlib.compress(to_json(data).encode("ascii"))
+    compressor = zlib.compressobj(zdict=_DICTIONARY)
+    return compressor.compress(to_json(data).encode("ascii")) + compressor.flush()
 
 
 def split_batch(value: bytes) -> Iterator[tuple[Any, int]]:
     """Yield the JSON and compressed size of each message. Raises ValueError or zlib.error."""
     while value:
-        decompressor = zlib.decompressobj()
+        decompressor = zlib.decompressobj(zdict=_DICTIONARY)
         data = json.loads(decompressor.decompress(value))
         yield data, len(value) - len(decompressor.unused_data)
         value = decompressor.unused_data
