@@ -7,6 +7,7 @@ assert search.result.node == SECONDARY
 """
 
 from contextlib import nullcontext
+from functools import partial
 
 from palclient.core.dispatch import send_with_timeout
 from palclient.core.flow import FailureKind, RequestFailure, TimerFired
@@ -41,6 +42,11 @@ def redirect_to(role):
     return problem_body("not-master", master=role)
 
 
+def relays_to(role, name="27000@unlisted", **fields):
+    """Return the body fields of a standby that can relay to the master with ``role``."""
+    return {"relays_to": {"node": name, "role": role}, **fields}
+
+
 def make_tracker(servers=TRIAD_SERVERNAME, *, master=None, **topology_fields):
     """Return a client's view of its servers. By default, it knows term 7 but no master."""
     defaults = {"cluster": CLUSTER_ID, "term": 7, "master": master, "last_master": master}
@@ -59,10 +65,24 @@ class SteppedMasterSearch:
         result: The search's result, or None while it continues.
     """
 
-    def __init__(self, tracker=None, *, request=CHECKOUT, timeout_s=10, policy=POLICY, **options):
-        """Start sending ``request``. ``options`` are passed to `RequestRoutingContext`."""
+    def __init__(
+        self,
+        tracker=None,
+        *,
+        request=CHECKOUT,
+        flow=None,
+        timeout_s=10,
+        policy=POLICY,
+        started_at=STARTED_AT,
+        **options,
+    ):
+        """Start sending ``request``, or start another ``flow``, such as `fetch_status`.
+
+        ``options`` are passed to `RequestRoutingContext`.
+        """
         self.tracker = tracker or make_tracker()
-        self.now = STARTED_AT
+        self.started_at = started_at
+        self.now = started_at
         self.requests = []
         self.in_flight = {}
         self.discarded_connections = []
@@ -71,13 +91,14 @@ class SteppedMasterSearch:
         context = RequestRoutingContext(
             tracker=self.tracker, policy=policy, random=lambda: 0.0, **options
         )
-        self._flow = send_with_timeout(request, context, now=self.now, timeout_s=timeout_s)
+        flow = flow or partial(send_with_timeout, request)
+        self._flow = flow(context, now=self.now, timeout_s=timeout_s)
         self._resume(None)
 
     @property
     def elapsed_s(self):
         """The time since the start, rounded so that tests can compare it exactly."""
-        return round(self.now - STARTED_AT, 6)
+        return round(self.now - self.started_at, 6)
 
     def request_times(self, node):
         """Return when requests were sent to ``node``, in seconds since the start."""
@@ -88,15 +109,16 @@ class SteppedMasterSearch:
         requests = [request for request in self.requests if request.node == node]
         return [get_header(request, "After-Term") for request in requests]
 
-    def respond(self, node, body, *, took_s=0.0, ip_addresses=(), **body_fields):
+    def respond(self, node, body, *, took_s=0.0, ip_addresses=(), position=0, **body_fields):
         """Respond to the oldest pending request to ``node``, by default in term 7.
 
         ``took_s`` is the reported round-trip time. Node indexes above 2 repeat the three roles.
+        ``position`` selects a later one of the node's pending requests.
         """
         body = sender_fields(role=ROLE_NAMES[node % 3]) | body | body_fields
         response = replace(
             make_http_response(body, status=body.get("status", 200)),
-            request_id=self._pop_request_id(node),
+            request_id=self._pop_request_id(node, position),
             now=self.now,
             sent_at=self.now - took_s,
             ip_addresses=ip_addresses,
@@ -105,9 +127,9 @@ class SteppedMasterSearch:
         self._resume(response)
         self._fire_timers(until=self.now)
 
-    def fail(self, node, kind=FailureKind.REFUSED, *, sent=False, **failure_fields):
+    def fail(self, node, kind=FailureKind.REFUSED, *, sent=False, position=0, **failure_fields):
         """End the oldest pending request to ``node`` with a transport error."""
-        request_id = self._pop_request_id(node)
+        request_id = self._pop_request_id(node, position)
         failure = RequestFailure(
             request_id=request_id, now=self.now, kind=kind, sent=sent, detail="", **failure_fields
         )
@@ -116,18 +138,17 @@ class SteppedMasterSearch:
 
     def advance_to(self, elapsed_s):
         """Move the clock to ``elapsed_s`` seconds after the start, firing timers on the way."""
-        self._fire_timers(until=STARTED_AT + elapsed_s)
-        self.now = STARTED_AT + elapsed_s
+        self._fire_timers(until=self.started_at + elapsed_s)
+        self.now = self.started_at + elapsed_s
 
     def run_to_deadline(self):
         """Let the search time out without any further response, and return its result."""
         self._fire_timers(until=float("inf"))
         return self.result
 
-    def _pop_request_id(self, node):
-        request_id = min(request.id for request in self.in_flight.values() if request.node == node)
-        del self.in_flight[request_id]
-        return request_id
+    def _pop_request_id(self, node, position):
+        request_ids = [request.id for request in self.in_flight.values() if request.node == node]
+        return self.in_flight.pop(request_ids[position]).id
 
     def _fire_timers(self, *, until):
         """Wake the search at each time that it asks for, up to the time ``until``."""
