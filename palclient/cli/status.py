@@ -119,7 +119,7 @@ def _watch(client: Client, options: argparse.Namespace) -> int:
 
 def _print_report(report: StatusReport, options: argparse.Namespace) -> int:
     """Print the report in the requested format, and return the exit code."""
-    from palclient.core.reports import merge_pools
+    from palclient.core.usage_report import merge_pools
 
     triad = report.triad
     # A live master splits a heavily used feature across pages. In saved output, a repeated

@@ -18,7 +18,7 @@ from palclient.client.lease_base import BaseLease
 from palclient.client.operations import status_flow
 from palclient.client.sessions.checkin import CHECKIN_TIMEOUT_S
 from palclient.client.sessions.provider import OpenedSession
-from palclient.core.reports import fetch_usage_page
+from palclient.core.usage_report import fetch_usage_page
 from palclient.errors import CheckoutDenied
 from palclient.events import Listener
 from palclient.models import BorrowedSeat, FeatureUsage, TriadStatus

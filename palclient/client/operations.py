@@ -12,7 +12,7 @@ from palclient.client.rerouting import ReroutingCall, transfer_seats
 from palclient.client.sessions.record_context import get_lease_context
 from palclient.client.sessions.seat_transfer import SeatTransfer
 from palclient.client.sessions.session import ClusterSession
-from palclient.core import reports
+from palclient.core import status_query, usage_report
 from palclient.core.checkout import MIN_POLL_INTERVAL_S, CheckoutTimeouts
 from palclient.core.flow import Flow
 from palclient.core.lease_table import LeaseRecord
@@ -73,7 +73,7 @@ def _fetch_status(
     route: LicenseServerRoute, context: RequestRoutingContext, timeout_s: float
 ) -> Flow[TriadStatus]:
     """Fetch the servers' status, and warn about SERVERNAME entries that look wrong."""
-    status = yield from reports.fetch_status(context, now=monotonic(), timeout_s=timeout_s)
+    status = yield from status_query.fetch_status(context, now=monotonic(), timeout_s=timeout_s)
     route.name_warnings.check_unreachable(check_servername(route.config.servername, status.nodes))
     return status
 
@@ -83,7 +83,7 @@ def usage_flow(call: ReroutingCall, policy: RetryPolicy) -> Flow[tuple[FeatureUs
 
     def attempt(call: ReroutingCall) -> Flow[tuple[FeatureUsage, ...]]:
         context = call.session.create_request_context(policy, call.on_no_response, is_isolated=True)
-        return reports.fetch_usage(context, now=monotonic(), timeout_s=call.limits.timeout_s)
+        return usage_report.fetch_usage(context, now=monotonic(), timeout_s=call.limits.timeout_s)
 
     return call.run(attempt)
 

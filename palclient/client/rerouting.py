@@ -32,7 +32,7 @@ from palclient.core.checkout import MIN_POLL_INTERVAL_S, CheckoutTimeouts, check
 from palclient.core.flow import Flow
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.redirect_policy import RedirectAction, RedirectTrigger, decide_redirect
-from palclient.core.reports import fetch_cluster
+from palclient.core.status_query import fetch_cluster
 from palclient.errors import (
     CheckoutDenied,
     ConfigError,

@@ -91,6 +91,13 @@ AREAS = {
         [f"palclient/core/{module}.py" for module in SEARCH_MODULES],
         ["tests/unit/palclient/core", "tests/simulation/failover"],
     ),
+    "reports": Area(
+        [
+            f"palclient/core/{module}.py"
+            for module in ("relay_probe", "status_query", "usage_report")
+        ],
+        ["tests/unit/palclient/core"],
+    ),
     "redirect": Area(
         ["palclient/redirect"],
         [

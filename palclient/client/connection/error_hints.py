@@ -6,11 +6,11 @@ from palclient.api_phrases import AFTER_REFRESH
 from palclient.client.connection.config_loader import ConfigLoader
 from palclient.client.connection.route import LicenseServerRoute
 from palclient.config import Config, find_site_config
-from palclient.core import reports
 from palclient.core.error_messages import ADVICE
 from palclient.core.flow import Flow
 from palclient.core.protocol import UNAUTHORIZED
 from palclient.core.redirect_policy import RedirectAction, RedirectTrigger, decide_redirect
+from palclient.core.status_query import diagnose_servername
 from palclient.errors import (
     CheckoutDenied,
     NoServerReachable,
@@ -40,9 +40,7 @@ def add_error_hints(error: PalError, route: LicenseServerRoute, loader: ConfigLo
     """
     config = loader.config or route.config
     if isinstance(error, TriadUnavailable):
-        findings = yield from reports.diagnose_servername(
-            error, route.new_context(), now=monotonic()
-        )
+        findings = yield from diagnose_servername(error, route.new_context(), now=monotonic())
         route.name_warnings.check_unreachable(findings)
         # Skip this file I/O during urgent requests, such as renewals.
         if config.hidden_paths and not is_urgent.get():

@@ -19,10 +19,12 @@ from fakeserver.model import events as server_events
 from fakeserver.model.node_config import FakeNodeConfig
 from fakeserver.model.peer_messages import Message
 from fakeserver.node.node import NodeStateMachine
-from palclient.core import protocol, reports
+from palclient.core import protocol
 from palclient.core.error_messages import ADVICE, CLIENT_ERRORS
 from palclient.core.flow import FailureKind, HttpRequest, HttpResponse
 from palclient.core.protocol import NOT_SERVING, ROLE_INDEPENDENT
+from palclient.core.status_request import StatusReply, StatusRequest
+from palclient.core.usage_report import UsageReply, UsageRequest
 from palclient.models import Grant, Holder, Role
 from palserver.model import problems
 from palserver.model.roles import Role as ServerRole
@@ -283,8 +285,8 @@ REQUESTS: dict[str, protocol.Request] = {
     "largest renewal": protocol.RenewRequest(ids=CHECKOUT_IDS),
     "return": protocol.CheckinRequest(ids=(ID,)),
     "returns": protocol.CheckinRequest(ids=(ID, OTHER_ID)),
-    "status": reports.StatusRequest(),
-    "usage": reports.UsageRequest(),
+    "status": StatusRequest(),
+    "usage": UsageRequest(),
 }
 LONG_POLLS = {
     "immediate": None,
@@ -366,7 +368,7 @@ RESPONSES: dict[str, tuple[protocol.Request, int, dict[str, Any], object]] = {
         ("results", {ID: True, OTHER_ID: False}),
     ),
     "status": (
-        reports.StatusRequest(),
+        StatusRequest(),
         200,
         {
             "state": "electing",
@@ -385,7 +387,7 @@ RESPONSES: dict[str, tuple[protocol.Request, int, dict[str, Any], object]] = {
         ("state", "electing"),
     ),
     "usage": (
-        reports.UsageRequest(),
+        UsageRequest(),
         200,
         {
             "features": [
@@ -851,15 +853,15 @@ def test_triad_responses_conform_to_spec_for_each_status() -> None:
 
     # One node alone has no quorum.
     triad.running = {primary}
-    initial_status = client.send(primary, reports.StatusRequest())
-    assert isinstance(initial_status, reports.StatusReply)
+    initial_status = client.send(primary, StatusRequest())
+    assert isinstance(initial_status, StatusReply)
     assert initial_status.state == "starting"
     assert initial_status.quorum is False
     assert problem_name(client.send(primary, CHECKOUT)) == "no-quorum"
 
     triad.running = set(ServerRole)
     triad.advance(1.0)
-    states = {role: client.send(role, reports.StatusRequest()) for role in ServerRole}
+    states = {role: client.send(role, StatusRequest()) for role in ServerRole}
     assert [getattr(state, "state", None) for state in states.values()] == [
         "master",
         "standby",
@@ -880,7 +882,7 @@ def test_triad_responses_conform_to_spec_for_each_status() -> None:
     )
     assert isinstance(client.send(primary, checkout_request(2)), protocol.GrantReply)
     assert isinstance(client.send(primary, checkout_request(3, queue=True)), protocol.QueuedReply)
-    assert isinstance(client.send(primary, reports.UsageRequest()), reports.UsageReply)
+    assert isinstance(client.send(primary, UsageRequest()), UsageReply)
     assert isinstance(
         client.send(primary, protocol.RenewRequest(ids=(CHECKOUT_IDS[1], CHECKOUT_IDS[9]))),
         protocol.RenewReply,
@@ -897,7 +899,7 @@ def test_triad_responses_conform_to_spec_for_each_status() -> None:
     # Standbys reject licensing requests.
     for request in (
         CHECKOUT,
-        reports.UsageRequest(),
+        UsageRequest(),
         protocol.RenewRequest(ids=(CHECKOUT_IDS[1],)),
         protocol.CheckinRequest(ids=(CHECKOUT_IDS[1],)),
     ):
@@ -932,7 +934,7 @@ def test_triad_responses_conform_to_spec_for_each_status() -> None:
         )
     ) in {"electing", "no-quorum"}
     for request in (
-        reports.UsageRequest(),
+        UsageRequest(),
         protocol.RenewRequest(ids=(CHECKOUT_IDS[1],)),
         protocol.CheckinRequest(ids=(CHECKOUT_IDS[1],)),
         batch_checkin,

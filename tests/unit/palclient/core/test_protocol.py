@@ -28,7 +28,8 @@ from palclient.core.protocol import (
     decode,
     encode,
 )
-from palclient.core.reports import StatusReply, StatusRequest, UsageReply, UsageRequest
+from palclient.core.status_request import StatusReply, StatusRequest
+from palclient.core.usage_report import UsageReply, UsageRequest
 from palclient.models import FeatureUsage, Grant, Holder, Reservation, Role, SeatHolder
 from tests.support.simulated.scripted_triad import (
     grant_body,

@@ -3,7 +3,7 @@
 import pytest
 
 from palclient.core.relay_probe import describe_relay
-from palclient.core.reports import fetch_status
+from palclient.core.status_query import fetch_status
 from tests.support.simulated.manual_search import (
     ELECTING,
     PRIMARY,

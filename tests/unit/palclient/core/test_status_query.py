@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from palclient.core.flow import FailureKind, PendingRequest
-from palclient.core.reports import diagnose_servername, fetch_cluster, fetch_status
+from palclient.core.status_query import diagnose_servername, fetch_cluster, fetch_status
 from palclient.core.topology import NodeFailed
 from palclient.errors import (
     TriadUnavailable,

@@ -18,7 +18,7 @@ from palclient.core.protocol import (
     RenewReply,
     Reply,
 )
-from palclient.core.reports import StatusReply, UsageReply
+from palclient.core.status_request import StatusReply
 from palclient.core.topology import (
     MIN_ROUND_TRIP_S,
     NodeFailed,
@@ -32,6 +32,7 @@ from palclient.core.topology import (
     make_observation,
     new_topology,
 )
+from palclient.core.usage_report import UsageReply
 from palclient.events import MasterChanged
 from palclient.formats.servername import parse_servername
 from palclient.models import ROLES, Endpoint, Grant, Role

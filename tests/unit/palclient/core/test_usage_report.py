@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from palclient.core.reports import fetch_usage
+from palclient.core.usage_report import fetch_usage
 from palclient.errors import (
     CheckoutDenied,
     NoServerReachable,

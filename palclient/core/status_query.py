@@ -1,4 +1,4 @@
-"""Flows that fetch the servers' status and the usage report.
+"""Flows that query the servers' status, names and cluster ID.
 
 Times are readings of the client's monotonic clock, in seconds. Nothing here blocks: the flows only
 yield what to send and how long to wait.
@@ -10,13 +10,11 @@ from collections.abc import Iterable, Mapping
 from contextlib import nullcontext, suppress
 from itertools import count
 from math import inf
-from typing import Any, ClassVar
 
 from palclient.core import error_messages
 from palclient.core.address_search import is_ipv6, select_triad_addresses
-from palclient.core.dispatch import send_to_master, send_with_timeout
+from palclient.core.dispatch import send_with_timeout
 from palclient.core.flow import (
-    NO_FEATURES,
     FailureKind,
     Flow,
     FlowEvent,
@@ -28,19 +26,10 @@ from palclient.core.flow import (
 )
 from palclient.core.json_fields import (
     InvalidReplyError,
-    as_object,
-    read_array,
-    read_int,
-    read_object,
-    read_printable,
-    read_seconds,
-    read_text,
 )
 from palclient.core.lease_timing import CONNECT_TIMEOUT_S, ROUND_TRIPS_PER_ATTEMPT
 from palclient.core.protocol import (
-    UNAUTHORIZED,
     ErrorReply,
-    NodeInfo,
     RenewReply,
     RenewRequest,
     decode,
@@ -55,14 +44,10 @@ from palclient.core.topology import NodeFailed, Topology, TopologyTracker, make_
 from palclient.errors import TriadUnavailable
 from palclient.models import (
     Endpoint,
-    FeatureUsage,
-    Holder,
     NodeStatus,
-    Reservation,
-    SeatHolder,
     TriadStatus,
 )
-from palclient.values import Value, replace
+from palclient.values import replace
 
 # How long a name's first address may delay a status query before the others are also queried.
 MAX_FIRST_ADDRESS_WAIT_S = 1.5
@@ -410,175 +395,3 @@ def fetch_cluster(
     licensed_ids = result.reply.results if isinstance(result.reply, RenewReply) else features_by_id
     licensed = {features_by_id[dummy_id] for dummy_id in features_by_id.keys() & licensed_ids}
     return result.reply.sender.cluster, licensed
-
-
-class UsageReply(Value):
-    """One page of the master's report on who holds which seats.
-
-    To get the next page, the client sends ``next_after`` as ``UsageRequest.after``. On the last
-    page, ``next_after`` is None.
-    """
-
-    sender: NodeInfo
-    features: tuple[FeatureUsage, ...]
-    next_after: int | None = None
-    is_master: ClassVar[bool] = True
-
-
-class UsagePage(Value):
-    """A page of the usage report, and when it arrived."""
-
-    reply: UsageReply
-    now: float
-
-
-class UsageRequest(Value):
-    """A request for one page of the usage report.
-
-    ``after`` is 0 for the first page, and otherwise the previous page's ``next_after``.
-    """
-
-    after: int = 0
-    name: ClassVar[str] = "usage"
-    ids: ClassVar[tuple[str, ...]] = ()
-    features: ClassVar[Mapping[str, str]] = NO_FEATURES
-
-    def to_http(self) -> tuple[str, str, None]:
-        """Return the HTTP method and path for this page. The request has no body."""
-        return "GET", f"/v1/usage?after={self.after}", None
-
-    def parse_reply(
-        self, sender: NodeInfo, body: Mapping[str, Any], response: HttpResponse
-    ) -> UsageReply | None:
-        """Parse one page of the usage report; return None if the HTTP status is not 200."""
-        if response.status != 200:
-            return None
-        next_after = read_int(body, "next", minimum=self.after + 1) if "next" in body else None
-        features = read_array(body, "features", _read_feature, required=True)
-        return UsageReply(sender=sender, features=features, next_after=next_after)
-
-
-def _read_version(value: Any) -> str:
-    return read_printable({"lower_versions": value}, "lower_versions")
-
-
-def _read_feature(value: Any) -> FeatureUsage:
-    """Parse one feature's seat counts and holders from the JSON usage report."""
-    pool = as_object(value, "each of features")
-    return FeatureUsage(
-        feature=read_printable(pool, "feature"),
-        total=read_int(pool, "total"),
-        in_use=read_int(pool, "in_use"),
-        reserved=read_int(pool, "reserved", 0),
-        queued=read_int(pool, "queued", 0),
-        holders=read_array(pool, "holders", _read_seat_holder, required=True),
-        lingering=read_array(pool, "lingering", _read_seat_holder),
-        queue=read_array(pool, "queue", _read_seat_holder),
-        reservations=read_array(pool, "reservations", _read_reservation),
-        version=read_printable(pool, "version", ""),
-        vendor=read_printable(pool, "vendor", ""),
-        expires=read_printable(pool, "expires", ""),
-        orders=read_printable(pool, "orders", ""),
-        lower_versions=read_array(pool, "lower_versions", _read_version),
-    )
-
-
-def _read_reservation(value: Any) -> Reservation:
-    entry = as_object(value, "each of reservations")
-    return Reservation(
-        type=read_printable(entry, "type"),
-        name=read_printable(entry, "name"),
-        count=read_int(entry, "count"),
-    )
-
-
-def _read_seat_holder(value: Any) -> SeatHolder:
-    """Parse one checkout, and the user who holds it, from the JSON usage report."""
-    seat = as_object(value, "each of holders")
-    holder = read_object(seat, "holder")
-    user, host, display, app = (
-        read_printable(holder, name, "") for name in ("user", "host", "display", "app")
-    )
-    return SeatHolder(
-        id=read_text(seat, "id", ""),
-        holder=Holder(
-            user=user, host=host, display=display, pid=read_int(holder, "pid", 0), app=app
-        ),
-        count=read_int(seat, "count"),
-        since=read_printable(seat, "since", ""),
-        version=read_printable(seat, "version", ""),
-        linger_s=read_seconds(seat, "linger_s", 0.0),
-        linger_total_s=read_seconds(seat, "linger_total_s", 0.0),
-        borrowed_until=read_printable(seat, "borrowed_until", ""),
-    )
-
-
-def fetch_usage(
-    context: RequestRoutingContext, *, now: float, timeout_s: float
-) -> Flow[tuple[FeatureUsage, ...]]:
-    """Fetch all pages of the usage report, and return the seats and holders of each feature.
-
-    Raises TriadUnavailable if no master responds in time, CheckoutDenied if the access key is
-    rejected, and ProtocolError if the response is invalid.
-    """
-    deadline = now + timeout_s
-    once = timeout_s <= 0  # With a zero timeout, try each server once.
-    parts: list[FeatureUsage] = []
-    after: int | None = 0  # The pagination cursor; None after the last page.
-    while after is not None:
-        page = yield from fetch_usage_page(
-            context, after=after, now=now, deadline=deadline, once=once
-        )
-        parts += page.reply.features
-        now = page.now
-        after = page.reply.next_after
-    return merge_pools(parts)
-
-
-def merge_pools(parts: Iterable[FeatureUsage]) -> tuple[FeatureUsage, ...]:
-    """Merge the entries of a paginated usage report into one per feature.
-
-    A feature with many holders is split across several pages.
-    """
-    parts_by_feature: dict[str, list[FeatureUsage]] = {}
-    for part in parts:
-        parts_by_feature.setdefault(part.feature, []).append(part)
-    pools = []
-    for feature_parts in parts_by_feature.values():
-        pool = feature_parts[0]
-        if len(feature_parts) > 1:
-            pool = replace(
-                pool,
-                holders=tuple(seat for part in feature_parts for seat in part.holders),
-                lingering=tuple(seat for part in feature_parts for seat in part.lingering),
-                queue=tuple(seat for part in feature_parts for seat in part.queue),
-            )
-        pools.append(pool)
-    return tuple(pools)
-
-
-def fetch_usage_page(
-    context: RequestRoutingContext, *, after: int, now: float, deadline: float, once: bool
-) -> Flow[UsagePage]:
-    """Fetch one page of the usage report from the master.
-
-    ``after`` is 0 for the first page, and otherwise the previous page's ``next_after``. With
-    ``once``, each node is tried once and the deadline is ignored.
-
-    Raises:
-        TriadUnavailable: No master responded in time.
-        CheckoutDenied: The access key was rejected.
-        ProtocolError: The master's response is invalid.
-    """
-    request = UsageRequest(after=after)
-    result = yield from send_to_master(request, context, now=now, deadline=deadline, once=once)
-    if isinstance(result, MasterUnavailableResult):
-        # Do not store the error in a local: its traceback would form a cycle with this frame.
-        raise error_messages.find_denial(result) or error_messages.make_unavailable_error(
-            request, result
-        )
-    if isinstance(result.reply, ErrorReply) and result.reply.name == UNAUTHORIZED:
-        raise error_messages.make_access_error(result.reply.description, result.reply.sender.node)
-    if not isinstance(result.reply, UsageReply):
-        raise error_messages.make_unexpected_reply_error(request, result.reply)
-    return UsagePage(reply=result.reply, now=result.now)
