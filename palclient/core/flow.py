@@ -89,8 +89,8 @@ class PendingRequest(Value):
         endpoint: The server's address, always with a port.
         connect_deadline: The request fails with ``TIMED_OUT`` if it has not connected by this time.
         response_deadline: Likewise, if the full response has not arrived by this time.
-        is_long_poll: Whether the node may delay its response. A long poll uses a new connection,
-            because a dead pooled connection would be indistinguishable from a delayed response.
+        is_isolated: Whether to use a new connection and a separate thread pool. Most long polls
+            do, because they occupy a thread, and a dead connection would look like a waiting node.
         ip_address: Which of the host's addresses to use. Any is used if this is empty, or if the
             host no longer has it.
     """
@@ -101,7 +101,7 @@ class PendingRequest(Value):
     request: HttpRequest
     connect_deadline: float
     response_deadline: float
-    is_long_poll: bool = False
+    is_isolated: bool = False
     ip_address: str = ""
 
 

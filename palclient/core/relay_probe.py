@@ -60,7 +60,7 @@ class RelayProbe:
             self.unsent = replace(
                 pending,
                 request=encode(_PROBE, build_brief_relay(topology, status.term)),
-                is_long_poll=False,  # Reuse the connection, which has just worked.
+                is_isolated=False,  # Reuse the connection, which has just worked.
                 ip_address="".join(response.ip_addresses[:1]),
             )
 

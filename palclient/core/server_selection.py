@@ -282,7 +282,7 @@ class MasterSearch:
             now=now,
             response_deadline=min(now + timeout_s, self.deadline),
             first_id=self.last_request_id + 1,
-            is_long_poll=long_poll is not None and node != self.relay.first_choice,
+            is_isolated=long_poll is not None and node != self.relay.first_choice,
         )
         pending_requests = [self._address_request(pending, node) for pending in entry_requests]
         self.last_request_id += len(pending_requests)

@@ -103,12 +103,12 @@ class StatusQuery:
         self._to_cancel: tuple[int, ...] = ()
         self._deadline = now + timeout_s
         self._retry_at = now + timeout_s / 2
-        self._probe_deadline = min(self._retry_at, now + MAX_FIRST_ADDRESS_WAIT_S)
-        self._probe_at = (now + self._probe_deadline) / 2 if self._has_one_entry else inf
+        self._discovery_deadline = min(self._retry_at, now + MAX_FIRST_ADDRESS_WAIT_S)
+        self._discovery_at = (now + self._discovery_deadline) / 2 if self._has_one_entry else inf
 
     def next_step(self, wake_at: float) -> FlowStep:
         """Return the requests to start and cancel, and wake up no later than ``wake_at``."""
-        wake_at = min(wake_at, self._retry_at, self._probe_at)
+        wake_at = min(wake_at, self._retry_at, self._discovery_at)
         step = FlowStep(
             start=self._to_start,
             cancel=self._to_cancel,
@@ -121,10 +121,10 @@ class StatusQuery:
 
     def repeat_slow_requests(self, now: float) -> None:
         """Send the copies of pending requests that are due, without canceling the originals."""
-        if now >= self._probe_at:
+        if now >= self._discovery_at:
             # Only a finished request reveals the name's addresses, so let a copy time out early.
-            self._probe_at = inf
-            self._repeat_requests(self._probe_deadline)
+            self._discovery_at = inf
+            self._repeat_requests(self._discovery_deadline)
         if now >= self._retry_at:
             # The pooled connections may be stale.
             self._retry_at = inf
@@ -147,10 +147,9 @@ class StatusQuery:
     def _repeat_requests(self, deadline: float) -> None:
         for pending in self._first_requests:
             if pending.id in self.in_flight:
-                # A long poll gets a new connection.
                 self._start_copy(
                     pending,
-                    is_long_poll=True,
+                    is_isolated=True,
                     connect_deadline=deadline,
                     response_deadline=deadline,
                 )
@@ -185,11 +184,11 @@ class StatusQuery:
             if isinstance(event, HttpResponse):
                 self._handle_other_address(pending, event, status)
             return
-        is_probe = pending.response_deadline < self._deadline
+        is_address_discovery = pending.response_deadline < self._deadline
         if status.reachable:
             self.statuses[pending.node] = status
             self._cancel_requests_to(pending.endpoint)
-        elif not is_probe:
+        elif not is_address_discovery:
             self.statuses.setdefault(pending.node, status)
         if is_shared_name and not status.is_serving and event.now < self._deadline:
             for address in select_triad_addresses(event.ip_addresses)[1:]:

@@ -131,7 +131,7 @@ class Topology(Value):
         now: float,
         response_deadline: float,
         first_id: int,
-        is_long_poll: bool = False,
+        is_isolated: bool = False,
     ) -> tuple[PendingRequest, ...]:
         """Build the HTTP requests that send ``request`` to ``node``, with IDs from ``first_id``.
 
@@ -146,7 +146,7 @@ class Topology(Value):
                 request=request,
                 connect_deadline=connect_deadline,
                 response_deadline=response_deadline,
-                is_long_poll=is_long_poll,
+                is_isolated=is_isolated,
             )
             for request_id, address in enumerate(self.nodes[node].addresses, first_id)
         )

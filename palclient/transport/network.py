@@ -162,9 +162,8 @@ class PooledHttpTransport(httpx.BaseTransport):
             self._pool.close(connection)
             self._pool.close_idle_to(exchange.key)  # The others have been idle even longer.
             return None
-        # A long poll needs a new connection, since a dead one would look like a waiting server. A
-        # connection through a different proxy cannot be reused either.
-        if exchange.pending.is_long_poll or connection.proxy != proxy:
+        # An isolated request must not risk a dead connection, which looks like a waiting server.
+        if exchange.pending.is_isolated or connection.proxy != proxy:
             self._pool.close(connection)
             return None
         return connection

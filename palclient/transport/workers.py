@@ -14,9 +14,9 @@ from palclient.transport import is_urgent
 from palclient.transport.background_request import BackgroundHttpRequest, ExchangeResult
 from palclient.transport.wakeup import ThreadWaker
 
-# The maximum number of threads per server, for ordinary requests and for long polls.
+# The maximum number of threads per server, for ordinary requests and for isolated ones.
 THREADS_PER_NODE = 32
-LONG_POLL_THREADS_PER_NODE = 8
+ISOLATED_THREADS_PER_NODE = 8
 # A thread exits after being idle for this long.
 IDLE_S = 3.0
 
@@ -137,7 +137,7 @@ class WorkerPool:
     """The worker threads of one transport.
 
     Each server has its own threads, so an unresponsive one cannot block requests to the others.
-    Long polls and renewals also have separate threads.
+    Renewals and isolated requests, such as long polls, also have separate threads.
     """
 
     def __init__(self) -> None:
@@ -149,14 +149,14 @@ class WorkerPool:
 
         Raises RuntimeError if no thread is available.
         """
-        is_long_poll = exchange.pending.is_long_poll
+        is_isolated = exchange.pending.is_isolated
         socket_owner = get_socket_owner()  # The thread ID under gevent, otherwise 0.
         # Each server and kind of request gets its own executor, so they cannot block each other.
         server = (exchange.key, exchange.pending.ip_address)
-        key = (server, is_long_poll, is_urgent.get(), socket_owner)
+        key = (server, is_isolated, is_urgent.get(), socket_owner)
         executor = self._executors.get(key)
         if executor is None:
-            max_threads = LONG_POLL_THREADS_PER_NODE if is_long_poll else THREADS_PER_NODE
+            max_threads = ISOLATED_THREADS_PER_NODE if is_isolated else THREADS_PER_NODE
             # Greenlets are cheap, and an idle one would outlive its thread.
             idle_timeout_s = 0.0 if socket_owner else IDLE_S
             executor = self._executors.setdefault(key, RequestExecutor(max_threads, idle_timeout_s))

@@ -89,9 +89,7 @@ def test_checkouts_queued_for_worker_all_raise_no_quorum():
 
     async def main():
         async with AsyncClient(triad.servername, timeout=3.2) as client:
-            checkouts = (
-                client.checkout("X") for _ in range(4 * workers.LONG_POLL_THREADS_PER_NODE)
-            )
+            checkouts = (client.checkout("X") for _ in range(4 * workers.ISOLATED_THREADS_PER_NODE))
             return await asyncio.gather(*checkouts, return_exceptions=True)
 
     with FakeTriad(features={"X": 1}) as triad:

@@ -59,7 +59,7 @@ class SiteClient(SimulatedClient):
             process = self._idle_connections.pop(server)
             is_lost = process is None or self.firewall.get(server.name) == DROP
             is_open = process is server.node and server.name not in self.firewall
-            if not call.is_long_poll and (is_lost or is_open):
+            if not call.is_isolated and (is_lost or is_open):
                 self._exchange(task, call, key, server, is_reused=True, is_lost=is_lost)
                 return
         self._connect(task, call, key, servers)

@@ -262,7 +262,7 @@ def test_known_relay_gets_brief_request_on_open_connection(round_trip_s, wait):
     assert delays_ms(search, SECONDARY) == [0]
     assert search.long_poll_terms(SECONDARY) == ["7"]
     assert get_header(search.requests[0], "Prefer") == wait
-    assert not search.requests[0].is_long_poll
+    assert not search.requests[0].is_isolated
 
 
 def test_only_server_is_asked_to_relay_from_first_request():
@@ -297,7 +297,7 @@ def test_relay_that_does_not_deliver_gets_ordinary_long_poll(body, term):
     search.respond(SECONDARY, body)
     search.advance_to(0.6)
     assert relay_fields(search, SECONDARY, "term") == [7, term]
-    assert search.requests[-1].is_long_poll
+    assert search.requests[-1].is_isolated
 
 
 def test_relayed_overload_pauses_all_nodes_and_keeps_relay():

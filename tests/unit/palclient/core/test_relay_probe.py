@@ -46,7 +46,7 @@ def test_first_offer_is_probed_once_after_half_of_timeout():
     assert query.long_poll_terms(SECONDARY) == [None, "6"]
     assert probe.request.body == b'{"ids":[]}'
     assert probe.ip_address == "192.0.2.2"
-    assert not probe.is_long_poll
+    assert not probe.is_isolated
 
 
 @pytest.mark.parametrize("body", [ELECTING | relays_to("primary"), {"term": "invalid"}, None])

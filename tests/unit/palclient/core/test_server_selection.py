@@ -143,8 +143,8 @@ def test_dead_master_triggers_long_polls_to_both_standbys() -> None:
     assert triad.request_log == [(0.0, "primary"), (0.0, "secondary"), (0.05, "tertiary")]
     assert long_poll_terms(triad, "secondary") == long_poll_terms(triad, "tertiary") == ["7"]
     # The transport needs this flag, since a long poll looks like a dead connection.
-    assert [request.is_long_poll for request in triad.requests_to("secondary")] == [True]
-    assert [request.is_long_poll for request in triad.requests_to("primary")] == [False]
+    assert [request.is_isolated for request in triad.requests_to("secondary")] == [True]
+    assert [request.is_isolated for request in triad.requests_to("primary")] == [False]
     assert triad.progress.may_hold_seats
 
 

@@ -213,7 +213,7 @@ def test_stalled_name_gets_short_copy_that_reveals_its_addresses(timeout_s, expi
     query.advance_to(0.9 * expiry_s)
     assert query.request_times(0) == [0, expiry_s / 2]
     assert query.requests[1].response_deadline == STARTED_AT + expiry_s
-    assert query.requests[1].is_long_poll
+    assert query.requests[1].is_isolated
 
     query.fail(0, FailureKind.TIMED_OUT, position=1, ip_addresses=ADDRESSES[:2])
     assert query.requests[2].ip_address == ADDRESSES[1]
