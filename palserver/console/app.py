@@ -27,6 +27,7 @@ from palserver.console.login import (
 )
 from palserver.console.overview import OverviewPage
 from palserver.console.page_request import CONSOLE_DIR, ConsoleRequest, build_url
+from palserver.console.visitor_queue import VisitorQueue
 from palserver.events.event import AuditEvent
 from palserver.node.node import LicenseServerNode
 from palserver.state_dir.admin_channel import CommandHandler
@@ -78,21 +79,21 @@ class ConsoleApp:
         self._sessions = SessionManager()
         self._throttle = LoginThrottle()
         self._password_serial = 0  # Detects a password change, which resets the throttle.
-        self._hash_lock = asyncio.Lock()  # Password hashing is expensive, so run one at a time.
-        overview = OverviewPage(node)
+        self._hash_queue = VisitorQueue()  # Password hashing is expensive, so run one at a time.
+        show_overview = _with_queue(OverviewPage(node).show)
         self._public_routes: dict[tuple[str, str], Handler] = {
-            **{("GET", path): overview.show for path in ("/", "/console", "/console/")},
+            **{("GET", path): show_overview for path in ("/", "/console", "/console/")},
             **{("GET", path): _serve_static for path in STATIC_MEDIA_TYPES},
             ("GET", LOGIN_PATH): self._show_login,
             ("POST", LOGIN_PATH): self._log_in,
         }
         self._protected_routes: dict[tuple[str, str], Handler] = {
-            ("GET", "/console/events"): reports.show_events,
-            ("GET", "/console/usage"): reports.show_usage,
-            ("GET", "/console/usage.csv"): reports.send_csv,
+            ("GET", "/console/events"): _with_queue(reports.show_events, is_parallel=True),
+            ("GET", "/console/usage"): _with_queue(reports.show_usage, is_parallel=True),
+            ("GET", "/console/usage.csv"): _with_queue(reports.send_csv, is_parallel=True),
             ("GET", "/console/free"): actions.confirm_release,
             ("POST", "/console/free"): actions.release_seats,
-            ("GET", "/console/reread"): actions.preview_reread,
+            ("GET", "/console/reread"): _with_queue(actions.preview_reread),
             ("POST", "/console/reread"): actions.reread,
             ("POST", "/console/logout"): self._log_out,
         }
@@ -225,7 +226,7 @@ class ConsoleApp:
 
     async def _verify_password(self, request: ConsoleRequest, password: PasswordHash) -> bool:
         """Check the submitted password off the event loop, and record the attempt for auditing."""
-        async with self._hash_lock:
+        async with self._hash_queue.take_turn(request.http):
             is_valid = await asyncio.to_thread(password.matches, request.fields.get("password", ""))
         actor = request.audit_identity
         detail = "Logged in." if is_valid else "The password was wrong."
@@ -256,6 +257,20 @@ class ConsoleApp:
         return request.render(
             "login", status, error=error, has_password=has_password, is_secure=is_secure, port=port
         )
+
+
+def _with_queue(handler: Handler, *, is_parallel: bool = False) -> Handler:
+    """Give a costly page its own `VisitorQueue`, so that it does not wait for slower pages.
+
+    Not for confirmed changes, which must be applied even if the browser has left.
+    """
+    queue = VisitorQueue(is_parallel=is_parallel)
+
+    async def handle_in_turn(request: ConsoleRequest) -> Response:
+        async with queue.take_turn(request.http, request.session_token):
+            return await handler(request)
+
+    return handle_in_turn
 
 
 async def _serve_static(request: ConsoleRequest) -> Response:

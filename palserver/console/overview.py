@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
@@ -64,7 +63,6 @@ class OverviewPage:
     def __init__(self, node: LicenseServerNode) -> None:
         self._node = node
         self._checkouts = CheckoutListCache(node)
-        self._lock = asyncio.Lock()  # Anonymous visitors must not occupy all background threads.
 
     async def show(self, request: ConsoleRequest) -> Response:
         """Render the home page, including seats and licenses only if the visitor may view them.
@@ -72,10 +70,6 @@ class OverviewPage:
         The query parameters ``q``, ``feature``, ``sort`` and ``skip`` search, filter, sort and
         paginate the checkouts. ``all`` removes the limit on the number of features.
         """
-        async with self._lock:
-            return await self._render(request)
-
-    async def _render(self, request: ConsoleRequest) -> Response:
         node = self._node
         is_admin = bool(request.session_token)
         can_view_usage = _can_view_usage(request)

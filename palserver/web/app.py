@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Generator
 from time import perf_counter
 from types import coroutine
@@ -10,13 +9,14 @@ from typing import Any
 
 from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.exposition import choose_encoder
-from starlette.requests import Request
+from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route, Router
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from palserver.background import run_in_background
 from palserver.console.app import ConsoleApp, is_console_request
+from palserver.console.visitor_queue import VisitorQueue
 from palserver.node.node import LicenseServerNode
 from palserver.state_dir.admin_channel import CommandHandler
 from palserver.web.body_io import send_response
@@ -36,7 +36,7 @@ def create_app(
     registry = CollectorRegistry()
     registry.register(NodeMetricsCollector(node, scheduler))
     ProcessCollector(registry=registry)
-    metrics_lock = asyncio.Lock()  # Scrapers must not occupy all background threads.
+    metrics_queue = VisitorQueue()  # Scrapers must not occupy all background threads.
 
     async def health(_: Request) -> Response:
         state = node.health()
@@ -44,8 +44,11 @@ def create_app(
 
     async def metrics(request: Request) -> Response:
         encode, media_type = choose_encoder(request.headers.get("accept", ""))
-        async with metrics_lock:
-            content = await run_in_background(encode, MetricsSnapshot(registry))
+        try:
+            async with metrics_queue.take_turn(request):
+                content = await run_in_background(encode, MetricsSnapshot(registry))
+        except ClientDisconnect:
+            return Response(status_code=503)  # Starlette needs a response, which uvicorn discards.
         return Response(content, media_type=media_type)
 
     routes = [Route("/healthz", health), Route("/metrics", metrics)]
