@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import sys
 from contextlib import suppress
 from copy import copy
 from dataclasses import replace
@@ -15,7 +16,11 @@ from palserver import clock
 from palserver.cli import reread, run
 from palserver.cli.progress import show_progress
 from palserver.model.alerts import Alert
-from palserver.state_dir.admin_channel import send_command
+from palserver.state_dir.admin_channel import (
+    ServerNotRunningError,
+    ServerTimeoutError,
+    send_command,
+)
 from palserver.state_dir.directory import check_free_space, check_state_dir_writable, is_unused
 
 if TYPE_CHECKING:
@@ -28,6 +33,7 @@ if TYPE_CHECKING:
 SUMMARY = (
     "validate the configuration and show what `palserver run` would serve, without starting it"
 )
+NOT_CHECKED = "Whether these files would deny seats to current holders was not checked."
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -45,7 +51,7 @@ def execute(arguments: argparse.Namespace) -> None:
 
     state_dir = reread.find_state_dir(arguments)
     with show_progress("Checking"):
-        result = _check_on_server(arguments, state_dir) or _check_locally(arguments, state_dir)
+        result = _check_files(arguments, state_dir)
     # The "hold" field explains why split-brain protection would block checkouts. Servers up to
     # 0.5.0 do not report it, so compute it here.
     if "hold" not in result:
@@ -63,15 +69,17 @@ def execute(arguments: argparse.Namespace) -> None:
         reread.print_result(result, "Would serve", "Would change")
 
 
-def _check_on_server(arguments: argparse.Namespace, state_dir: Path) -> dict[str, Any] | None:
+def _check_files(arguments: argparse.Namespace, state_dir: Path) -> dict[str, Any]:
     """Have the running server validate the files, so that its settings and permissions apply.
 
-    Returns its report, or None if no server is running or it is too old to support this.
+    Falls back to this process, which cannot predict denials, if the server gives no report.
     """
     try:
         server_info = send_command(state_dir, "served")  # Fetch its active configuration.
-    except PalError:
-        return None
+    except PalError as error:
+        if _is_connection_failure(error):
+            return _check_locally(arguments, state_dir)
+        return _check_after_failure(arguments, state_dir, error)
     active_licenses = server_info["served"]["licenses"]
     forwarded = copy(arguments)
     if not arguments.config or str(arguments.config) == server_info.get("config"):
@@ -85,11 +93,32 @@ def _check_on_server(arguments: argparse.Namespace, state_dir: Path) -> dict[str
             advice = f"This check used the running server's account (state directory: {state_dir})."
             raise ConfigError(error.message, advice=f"{error.advice} {advice}".strip()) from error
         # Let administrators check a new license in, say, their home directory before copying it.
-        result = _check_locally(arguments, state_dir)
-        result["warnings"].append(f"The running server could not use these files: {error.message}")
-        return result
-    except PalError:  # Releases before 0.4.0 have no "check" command.
-        return None
+        reason = f"The running server could not use these files: {error.message}"
+        return _check_locally(arguments, state_dir, reason)
+    except PalError as error:  # A timeout, say, or a release before 0.4.0 without this command.
+        return _check_after_failure(arguments, state_dir, error)
+
+
+def _is_connection_failure(error: PalError) -> bool:
+    return isinstance(error, ServerNotRunningError) and not isinstance(error, ServerTimeoutError)
+
+
+def _check_after_failure(
+    arguments: argparse.Namespace, state_dir: Path, failure: PalError
+) -> dict[str, Any]:
+    """Validate the files in this process, and say why the server did not."""
+    if isinstance(failure, ServerTimeoutError):
+        reason = f"{failure.message} Try again when it is less busy."
+    elif _is_connection_failure(failure):
+        reason = "The server closed the connection. See its log."
+    else:
+        reason = f"{failure.message} {failure.advice}".strip()
+    try:
+        return _check_locally(arguments, state_dir, reason)
+    except ConfigError as error:
+        # The files may be fine, and only fail without the server's settings and permissions.
+        advice = f"{error.advice} This check ran without the server. {reason}"
+        raise ConfigError(error.message, advice=advice.strip()) from error
 
 
 def _is_new_license_path(arguments: argparse.Namespace, active_licenses: list[str]) -> bool:
@@ -98,8 +127,13 @@ def _is_new_license_path(arguments: argparse.Namespace, active_licenses: list[st
     return bool(not arguments.config and arguments.license and in_use.isdisjoint(arguments.license))
 
 
-def _check_locally(arguments: argparse.Namespace, state_dir: Path) -> dict[str, Any]:
-    """Validate the files in this process, and predict the impact of a startup or reread."""
+def _check_locally(
+    arguments: argparse.Namespace, state_dir: Path, unchecked_reason: str = ""
+) -> dict[str, Any]:
+    """Validate the files in this process, and predict the impact of a startup or reread.
+
+    ``unchecked_reason`` says why a server that may be running did not check its holders.
+    """
     from palserver.config.changes.comparison import ConfigSummary, FeatureCheckouts
     from palserver.config.changes.config_history import ConfigHistory
     from palserver.config.changes.impact import ClientUsage, assess_change
@@ -162,7 +196,24 @@ def _check_locally(arguments: argparse.Namespace, state_dir: Path) -> dict[str, 
             f" {reread.MOVED_STATE_DIR_ADVICE}"
         )
         alerts.append(Alert(kind="files", text=text))
-    return build_config_report(files, impact, alerts)
+    report: dict[str, Any] = build_config_report(files, impact, alerts)
+    if reason := unchecked_reason or _explain_unreached_server(files, state_dir):
+        report["warnings"].append(f"{NOT_CHECKED} {reason}")
+    return report
+
+
+def _explain_unreached_server(files: LoadedConfigFiles, state_dir: Path) -> str:
+    """Return advice if a server is using this license although none responded, or else ""."""
+    from palserver.config.host.license_lock import is_license_locked
+
+    # On other systems, testing the lock could make a starting server fail.
+    can_test_lock = sys.platform == "linux"
+    if not (can_test_lock and is_license_locked(files.license, files.server)):
+        return ""
+    return (
+        f"A server on this machine uses this license, but cannot be reached through {state_dir}."
+        " Use its account, and pass its state directory with --state-dir DIR."
+    )
 
 
 def _assess_startup(

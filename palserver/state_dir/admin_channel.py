@@ -38,6 +38,10 @@ class ServerNotRunningError(PalError):
     """No server is responding for this state directory."""
 
 
+class ServerTimeoutError(ServerNotRunningError):
+    """The server is too busy to respond, or frozen."""
+
+
 @asynccontextmanager
 async def accept_commands(state_dir: Path, execute: CommandHandler) -> AsyncIterator[None]:
     """Serve admin commands on a loopback port for the duration of the context.
@@ -102,7 +106,7 @@ def send_command(state_dir: Path, command: str, **arguments: object) -> dict[str
         ) from error
     except TimeoutError as error:
         advice = "The command may still complete. Check the server log."
-        raise ServerNotRunningError(
+        raise ServerTimeoutError(
             f"The server did not respond within {RESPONSE_TIMEOUT_S:g} s.", advice=advice
         ) from error
     except (OSError, ValueError, LookupError, TypeError) as error:

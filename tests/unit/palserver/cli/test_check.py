@@ -9,8 +9,10 @@ import pytest
 
 from palclient import ConfigError, PalError, secrecy
 from palserver import cli
+from palserver.cli.check import NOT_CHECKED
 from palserver.config.files.access_keys import read_access_keys
 from palserver.config.files.loader import load_files
+from palserver.state_dir.admin_channel import ServerNotRunningError, ServerTimeoutError
 from palserver.store.seat_file import SeatDatabase
 from palserver.store.sqlite import DISK_WRITE_ALERT
 from tests.support.simulated.configured_server import write_settings
@@ -200,6 +202,51 @@ def test_file_that_server_cannot_read_is_accepted_only_as_new_license(
     result = run_cli("check", *flags.split())
     assert result.exit_code == exit_code
     assert "Access denied." in result.err
+    assert (NOT_CHECKED in result.err) == (exit_code == 0)
+
+
+@pytest.mark.usefixtures("running_server")
+@pytest.mark.parametrize(
+    "error, reason",
+    [
+        (ServerTimeoutError("Too slow."), "Too slow. Try again"),
+        (ServerNotRunningError("No server."), "The server closed the connection."),
+        (PalError("Unknown command.", advice="Restart it."), "Unknown command. Restart it."),
+    ],
+)
+def test_check_that_fails_on_server_passes_with_notice(run_cli, send_command, error, reason):
+    replace_check_response(send_command, error)
+    result = run_cli("check", "--license=.")
+    assert result.exit_code == 0
+    assert f"Warning: {NOT_CHECKED} {reason}" in result.err
+
+
+@pytest.mark.parametrize("error", [ServerTimeoutError("Frozen."), ConfigError("No permission.")])
+def test_inaccessible_server_is_mentioned_in_report_and_in_error(run_cli, send_command, error):
+    Path("a.lic").write_text(LICENSE)
+    send_command.side_effect = error
+    warnings = json.loads(run_cli("check", "--license=.", "--json").out)["warnings"]
+    assert warnings[-1].startswith(f"{NOT_CHECKED} {error.message}")
+    without_license = run_cli("check")
+    assert without_license.exit_code == 2
+    assert error.message in without_license.err
+
+
+def test_responding_or_stopped_server_causes_no_notice(run_cli, running_server):
+    assert NOT_CHECKED not in run_cli("check", "--license=.").err
+    running_server.stop()
+    assert NOT_CHECKED not in run_cli("check", "--license=.").err
+
+
+@pytest.mark.parametrize("platform, has_notice", [("linux", True), ("win32", False)])
+def test_server_with_other_state_dir_causes_notice_where_probing_is_safe(
+    run_check, monkeypatch, platform, has_notice
+):
+    monkeypatch.setattr("palserver.cli.check.sys", Mock(platform=platform))
+    monkeypatch.setattr("palserver.config.host.license_lock.is_license_locked", lambda *_: True)
+    exit_code, output = run_check()
+    assert exit_code == 0
+    assert (NOT_CHECKED in output) == has_notice
 
 
 def test_full_disk_is_reported_only_for_explicit_or_used_state_dir(run_cli, state_dir, monkeypatch):

@@ -9,6 +9,7 @@ from palclient import ConfigError, PalError
 from palserver.state_dir.admin_channel import (
     ADMIN_FILE,
     ServerNotRunningError,
+    ServerTimeoutError,
     accept_commands,
     send_command,
 )
@@ -87,6 +88,6 @@ def test_unreadable_admin_file_is_not_reported_as_stopped_server(tmp_path):
 def test_timeout_is_not_reported_as_stopped_server(tmp_path):
     with (
         patch("socket.create_connection", side_effect=TimeoutError),
-        pytest.raises(ServerNotRunningError, match="did not respond"),
+        pytest.raises(ServerTimeoutError, match="did not respond"),
     ):
         send_to_server(tmp_path, execute=None)
