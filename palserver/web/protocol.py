@@ -54,64 +54,50 @@ class LicenseApiEndpoint(AdmissionControl):
         self._recently_renewed: set[str] = set()
         self._window_started_at = 0.0
 
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:  # noqa: C901, PLR0912, PLR0915 - a hot path
-        """Handle a request, and charge its processing time, excluding waits, to the client."""
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Decode, admit, authorize and handle a request, and sign the response.
+
+        Its processing time, excluding waits, is charged to the client.
+        """
         node = self._node
-        method = scope["method"]
-        headers = scope["headers"]
         body = b""
-        path = scope["path"].replace("?", "%3F")
-        if query := scope["query_string"]:
-            path += f"?{unquote(query)}"
-        address = scope["client"][0]
         started_at = perf_counter()
-        call: ClientCall | codec.Reply
         try:
-            body = await read_body(headers, receive)
+            body = await read_body(scope["headers"], receive)
             started_at = perf_counter()
-            node.guard.check_host_and_origin(headers)
-            call = codec.decode_request(
-                method=method, path=path, headers=headers, body=body, address=address
-            )
-            priority = self._prioritize(call, started_at)
-            node.record_arrival(call)
-            # A handover during a reconnect storm would make every client reconnect again.
-            has_backlog = started_at < self._scheduler.handshake_backlog_until
-            if NEW_CONNECTION_KEY in scope or has_backlog:
-                node.record_contact(call, headers)
+            raw = _build_raw_request(scope, body)
+            call = self._decode(raw)
         except codec.Refused as error:
-            call = encode_rejection(node, error)
-            priority = Priority.REPORT
+            await self._reject_invalid(_build_raw_request(scope, body), error, started_at, send)
+            return
         except ClientDisconnect:
             return
-        bucket = self._scheduler.fair_queue.get_bucket(priority, address)
+
+        priority = self._prioritize(call, started_at)
+        self._record_arrival(call, scope, started_at)
+        bucket = self._scheduler.fair_queue.get_bucket(priority, raw.address)
         queued_at = perf_counter()
         cost_s = queued_at - started_at
-        is_admitted = await self._scheduler.wait_for_admission(bucket)
+        if not await self._scheduler.wait_for_admission(bucket):
+            await self._reject_overloaded(raw, call, send)
+            return
         started_at = perf_counter()
-        if isinstance(call, codec.Reply):
-            response = call
-        elif rejection := node.reject_if_unauthorized(call, headers) if is_admitted else OVERLOADED:
-            response = encode_outcome(node, rejection)
-        else:
-            if call.park_s:
-                raw = RawRequest(method, path, headers, body, address, scope.get(TLS_KEY, False))
-                future = node.handle_long_poll(call, raw)
-            else:
-                future = node.handle_call(call)
+
+        outcome = node.reject_if_unauthorized(call, raw.headers)
+        if outcome is None:
+            future = node.handle_long_poll(call, raw) if call.park_s else node.handle_call(call)
             if not future.done():
                 cost_s += perf_counter() - started_at
                 await (future if node.master else _wait_unless_disconnected(future, receive))
                 if future.cancelled():
                     return
                 started_at = perf_counter()
-            response = encode_outcome(node, node.offer_relay(future.result(), call, headers))
-        if not is_admitted or started_at > queued_at + SLOW_REQUEST_S:
-            self._record_delayed_request(call, headers)
-        if node.guard.signer:
-            response = node.guard.signer.sign((method, path, body), headers, response)
-        if is_admitted:
-            bucket.record_cost(cost_s + perf_counter() - started_at)
+            outcome = node.offer_relay(future.result(), call, raw.headers)
+
+        response = self._sign(raw, encode_outcome(node, outcome))
+        if started_at > queued_at + SLOW_REQUEST_S:
+            self._record_delayed_request(call, raw.headers)
+        bucket.record_cost(cost_s + perf_counter() - started_at)
         await send_response(send, response)
 
     @property
@@ -132,12 +118,53 @@ class LicenseApiEndpoint(AdmissionControl):
         bucket.record_cost(perf_counter() - started_at + RELAY_CODEC_COST_S)
         return await future
 
-    def _record_delayed_request(
-        self, call: ClientCall | codec.Reply, headers: codec.Headers
+    def _decode(self, raw: RawRequest) -> ClientCall:
+        """Parse a request. Raises Refused if it is invalid, or comes from another website."""
+        self._node.guard.check_host_and_origin(raw.headers)
+        return codec.decode_request(
+            method=raw.method,
+            path=raw.path,
+            headers=raw.headers,
+            body=raw.body,
+            address=raw.address,
+        )
+
+    def _sign(self, raw: RawRequest, response: codec.Reply) -> codec.Reply:
+        if signer := self._node.guard.signer:
+            return signer.sign((raw.method, raw.path, raw.body), raw.headers, response)
+        return response
+
+    async def _reject_invalid(
+        self, raw: RawRequest, error: codec.Refused, started_at: float, send: Send
     ) -> None:
+        """Send the error at low priority, and even under overload, since a retry cannot help."""
+        response = encode_rejection(self._node, error)
+        bucket = self._scheduler.fair_queue.get_bucket(Priority.REPORT, raw.address)
+        cost_s = perf_counter() - started_at
+        is_admitted = await self._scheduler.wait_for_admission(bucket)
+        resumed_at = perf_counter()
+        response = self._sign(raw, response)
+        if is_admitted:
+            bucket.record_cost(cost_s + perf_counter() - resumed_at)
+        await send_response(send, response)
+
+    async def _reject_overloaded(self, raw: RawRequest, call: ClientCall, send: Send) -> None:
+        response = self._sign(raw, encode_outcome(self._node, OVERLOADED))
+        self._record_delayed_request(call, raw.headers)
+        await send_response(send, response)
+
+    def _record_arrival(self, call: ClientCall, scope: Scope, now: float) -> None:
+        """Tell the node about a request, and whether it shows that clients can connect."""
+        self._node.record_arrival(call)
+        # A handover during a reconnect storm would make every client reconnect again.
+        has_backlog = now < self._scheduler.handshake_backlog_until
+        if NEW_CONNECTION_KEY in scope or has_backlog:
+            self._node.record_contact(call, scope["headers"])
+
+    def _record_delayed_request(self, call: ClientCall, headers: codec.Headers) -> None:
         """Keep a master that is merely overloaded from appearing unreachable."""
         is_master = self._node.master is not None
-        if is_master and isinstance(call, ClientCall) and isinstance(call.request, Checkout):
+        if is_master and isinstance(call.request, Checkout):
             self._node.record_contact(call, headers)
 
     def _prioritize(self, call: ClientCall, now: float) -> Priority:
@@ -189,6 +216,15 @@ def encode_rejection(node: LicenseServerNode, error: codec.Refused) -> codec.Rep
     return codec.write_reply(
         error.status, node.common_response_fields() | error.body(), allow=error.allow
     )
+
+
+def _build_raw_request(scope: Scope, body: bytes) -> RawRequest:
+    path = scope["path"].replace("?", "%3F")
+    if query := scope["query_string"]:
+        path += f"?{unquote(query)}"
+    address = scope["client"][0]
+    uses_tls = scope.get(TLS_KEY, False)
+    return RawRequest(scope["method"], path, scope["headers"], body, address, uses_tls)
 
 
 async def _wait_unless_disconnected(future: ResponseFuture, receive: Receive) -> None:

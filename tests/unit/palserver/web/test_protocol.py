@@ -204,11 +204,18 @@ def test_query_starts_only_at_unescaped_question_mark(web):
     assert web.node.calls[0].request.after == 7
 
 
-def test_server_with_key_signs_responses(web):
+@pytest.mark.parametrize(
+    "is_admitted, headers, status",
+    [(True, {}, 200), (False, {}, 503), (True, {"origin": "http://wiki"}, 403)],
+)
+def test_server_with_key_signs_responses(web, is_admitted, headers, status):
+    web.server.scheduler.wait_for_admission = AsyncMock(return_value=is_admitted)
     web.node.guard = RequestAuthorizer(
         signer=ResponseSigner(key=new_key().private, license_text="")
     )
-    assert "palclient-signature" in web.connect().request(encode_renewal(nonce=1)).headers
+    response = web.connect().request(encode_renewal(nonce=1, **headers))
+    assert response.status == status
+    assert "palclient-signature" in response.headers
 
 
 def test_only_request_that_may_wait_is_long_poll(web):
