@@ -15,11 +15,14 @@ import certifi
 import pytest
 
 from fakeserver.pytest_plugin import TriadCache
+from tests.support import background_guard
 from tests.support.cpus import count_workers
 from tests.support.midnight import pause_before_test_s
 
 # The tests start hundreds of processes, each of which would otherwise recompile palclient.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+
+background_guard.install()
 
 EXTRA_WORKERS = 1 if os.environ.get("CI") else 3
 """Number of workers beyond the number of cores; tests with processes wait half of the time.
@@ -158,6 +161,7 @@ def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, None, None]:
     is_clean = False
     try:
         yield
+        assert not background_guard.pop_violations()
         is_clean = HAS_FAILED not in item.stash
     finally:
         if not is_clean:

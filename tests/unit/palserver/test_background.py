@@ -3,8 +3,10 @@
 import asyncio
 import json
 import math
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from unittest.mock import Mock, patch
 
 import pytest
@@ -16,6 +18,7 @@ from palserver.config.files.loader import load_files
 from palserver.licensing.tracking.seat_counts import RECOUNT_BATCH_SIZE, HeldSeatCounts
 from palserver.model.paced_json import decode_json, encode_json
 from palserver.model.requests import Checkout, ClientCall, Return
+from tests.support.background_guard import pop_violations
 from tests.support.processes.children import WAIT_TIMEOUT_S
 from tests.support.simulated.server import SimulatedServer
 
@@ -212,3 +215,28 @@ def test_seats_are_recounted_in_small_batches_when_license_lines_change(tmp_path
         assert server.run(count_iterations()) >= 100 // RECOUNT_BATCH_SIZE
         assert server.checkout("last", "ann") == 201
         assert server.checkout("excess", "ann") != 201
+
+
+@pytest.mark.parametrize("live", [{}.keys(), {}.values(), {}.items(), iter({}), map(str, {})])
+def test_guard_rejects_live_views_and_iterators(live):
+    for job in [(list, live), (partial(dict, seats=live),)]:
+        with pytest.raises(TypeError, match="Pass a copy"):
+            run(run_in_background(*job))
+        assert pop_violations()
+
+
+def test_no_module_was_imported_before_guard():
+    for name, module in list(sys.modules.items()):
+        if name.startswith("palserver."):
+            assert vars(module).get("run_in_background") in (None, run_in_background), name
+
+
+def test_admin_commands_give_jobs_copies_of_held_checkouts(tmp_path):
+    with SimulatedServer(tmp_path, "1.0 permanent 3") as server:
+        server.start()
+        server.checkout("a")
+        server.write_license("1.0 permanent 4")
+        assert server.run(server.admin.execute("served", {}))["held"]
+        assert server.run(server.admin.reread())["changes"]
+        removal = server.admin.remove(feature="F", user="nobody", host=None, force=False)
+        assert not server.run(removal)["removed"]
