@@ -6,13 +6,14 @@ A missing field is read as its default, so only behavior reveals a broken format
 
 import json
 from dataclasses import replace
+from datetime import UTC, datetime
 
 import pytest
 
 from palserver.triad.election.handover import HandoverPolicy, handover_warnings
 from palserver.triad.election.roster import ClusterState, PublishedServerInfo
 from palserver.triad.replication.lineage import SeatTableLineage, WriteId
-from tests.support.releases import HANDOVER_RELEASES, STORED_FIXTURES_DIR
+from tests.support.releases import HANDOVER_RELEASES, RELAY_RELEASES, STORED_FIXTURES_DIR
 
 
 @pytest.fixture(params=HANDOVER_RELEASES)
@@ -56,3 +57,12 @@ def test_standby_warns_that_released_master_stepped_aside(fixture_dir):
     cluster = ClusterState(local=secondary, other_servers={primary.server: primary})
     [warning] = handover_warnings(cluster)
     assert warning.startswith(f"{primary.name} stepped aside")
+
+
+@pytest.mark.parametrize("fixture_dir", RELAY_RELEASES, indirect=True)
+def test_warning_gives_released_masters_time_of_return(fixture_dir):
+    path = fixture_dir / "stepped-aside.json"
+    returns_at = datetime.fromtimestamp(json.loads(path.read_text())["earliest_return_s"], UTC)
+    primary = replace(read_server_info(path), primary_is_master=True)
+    [warning] = handover_warnings(ClusterState(local=primary))
+    assert f"at {returns_at:%Y-%m-%d %H:%M:%S} UTC at the earliest" in warning

@@ -1,6 +1,7 @@
 """Extract earlier releases from git, and run programs against them."""
 
 import io
+import json
 import os
 import subprocess
 import sys
@@ -30,6 +31,7 @@ RELEASES = (
     "b1775fb5",
     "55a01205",
     "e4a3cadc",
+    "e823b24c",
 )
 """Oldest first. The first two both report version 0.1.0, so all are named by commit."""
 
@@ -54,10 +56,16 @@ CHECKPOINT_RELEASES = RELEASES[8:]
 HANDOVER_RELEASES = RELEASES[9:]
 """Releases whose master can step aside, and whose INI search passes an empty SERVERNAME."""
 
-COMPARED_RELEASES = (*RELEASES[:4], RELEASES[-1])
+RELAY_RELEASES = RELEASES[10:]
+"""Releases whose standbys relay requests to the master."""
+
+LAST_RELEASE_WITHOUT_RELAY = RELEASES[9]
+
+COMPARED_RELEASES = (*RELEASES[:4], LAST_RELEASE_WITHOUT_RELAY, RELEASES[-1])
 """Releases whose output is compared with the current source's, which is slow.
 
-The latest release produces every output of the releases since 0.4.0, so it covers those too.
+The latest release produces every output of the releases since 0.4.0, so it covers those too. The
+last one without relaying shows that a triad can still be downgraded to it.
 """
 
 
@@ -144,6 +152,13 @@ def _git_archive(commit, paths):
         f"{wine_hint}Release {commit} is not in the git history of this directory."
         " Use a full clone, or run `git fetch --unshallow`."
     )
+
+
+def read_relay_batches(commit):
+    """Return the etcd key, hexadecimal value and messages of each batch that a release relayed."""
+    batches = json.loads((STORED_FIXTURES_DIR / commit / "relay/batches.json").read_bytes())
+    assert batches
+    return batches
 
 
 def home_environment(directory):

@@ -149,6 +149,16 @@ class RelayTriad(PalserverTriad):
         }
         return client_class(self.list_hosts(*hosts), **defaults | options)
 
+    def run_relayed_application(self, source, standby):
+        """Use the seat of F through ``standby``, with the client version in ``source``."""
+        source.run(
+            "relayed_application",
+            standby.servername,
+            PUBLISHER_KEY.public,
+            PALCLIENT_ACCESS_KEY=ACCESS_KEY,
+            PALCLIENT_CAFILE=str(self.ca_file),
+        )
+
     def usage(self):
         """Return the master's usage report."""
         return RelayRequester(self.wait_for_master()).request("GET", "/v1/usage").body

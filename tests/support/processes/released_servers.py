@@ -84,12 +84,17 @@ class ReleasedServerProcess(TriadServer):
         return self
 
 
-@contextmanager
-def versioned_triad(directory, source, clock_offset_s=0.0):
-    """Yield an unstarted triad that runs the version in ``source`` on a single-member etcd."""
+def require_etcd():
+    """Skip the test if etcd is not installed, or fail in CI."""
     if not ETCD:
         skip_or_fail = pytest.fail if os.environ.get("CI") else pytest.skip
         skip_or_fail("needs etcd: make test-compat")
+
+
+@contextmanager
+def versioned_triad(directory, source, clock_offset_s=0.0):
+    """Yield an unstarted triad that runs the version in ``source`` on a single-member etcd."""
+    require_etcd()
     with (
         EtcdCluster(directory, 1) as etcd,
         PalserverTriad(directory, etcd, "--ttl=600", program=SERVER_PROGRAM) as triad,

@@ -15,7 +15,12 @@ from tests.support.processes.released_servers import (
     run_admin_command,
     versioned_triad,
 )
-from tests.support.releases import CURRENT_SOURCE, SERVER_RELEASES, release_source
+from tests.support.releases import (
+    CURRENT_SOURCE,
+    LAST_RELEASE_WITHOUT_RELAY,
+    SERVER_RELEASES,
+    release_source,
+)
 from tests.support.systems import needs_linux
 
 
@@ -122,8 +127,9 @@ def test_rolling_upgrade_keeps_held_and_borrowed_seats(commit, tmp_path):
 
 
 @needs_linux("several loopback addresses, and /proc")
-def test_managed_etcd_triad_keeps_seats_through_upgrade_and_downgrade(tmp_path):
-    old_release = release_source(SERVER_RELEASES[-1])
+@pytest.mark.parametrize("commit", [LAST_RELEASE_WITHOUT_RELAY, SERVER_RELEASES[-1]])
+def test_managed_etcd_triad_keeps_seats_through_upgrade_and_downgrade(commit, tmp_path):
+    old_release = release_source(commit)
     with KeyAuthenticatedTriad(tmp_path) as triad:
         triad.features = (Feature("F", seats=20, borrow_hours=720),)
         triad.write_license()

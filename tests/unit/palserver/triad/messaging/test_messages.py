@@ -1,12 +1,17 @@
 """The format of relayed messages, which other releases read."""
 
+import pytest
+
 from palserver.triad.messaging.messages import (
+    BatchHeader,
     RelayedRequest,
+    RelayedResponse,
     decode_message,
     encode_message,
     prove_access_key,
     split_batch,
 )
+from tests.support.releases import RELAY_RELEASES, read_relay_batches
 
 
 def test_default_fields_are_omitted_and_unknown_ones_ignored():
@@ -21,3 +26,25 @@ def test_default_fields_are_omitted_and_unknown_ones_ignored():
 
 def test_access_key_proof_is_stable_across_releases():
     assert prove_access_key(b"key", "1") == "6da91fb91517be1f5cdcf3af91d7d40c"
+
+
+@pytest.fixture(params=RELAY_RELEASES)
+def released_batches(request):
+    return read_relay_batches(request.param)
+
+
+def test_released_batches_are_readable(released_batches):
+    for batch in released_batches:
+        assert [data for data, _ in split_batch(bytes.fromhex(batch["hex"]))] == batch["messages"]
+
+
+def test_messages_are_written_with_released_fields_and_dictionary(released_batches):
+    """The compressed bytes vary between zlib builds, but not the dictionary's checksum."""
+    checksum = slice(2, 6)  # DICTID in RFC 1950
+    for batch in released_batches:
+        header, *messages = batch["messages"]
+        kind = RelayedRequest if "method" in messages[0] else RelayedResponse
+        decoded = [decode_message(kind, data) for data in messages]
+        value = b"".join(map(encode_message, [decode_message(BatchHeader, header), *decoded]))
+        assert [data for data, _ in split_batch(value)] == batch["messages"]
+        assert value[checksum] == bytes.fromhex(batch["hex"])[checksum]
