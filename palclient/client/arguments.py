@@ -8,7 +8,6 @@ import socket
 import sys
 from collections.abc import Collection, Iterator
 from contextlib import suppress
-from inspect import iscoroutinefunction
 from pathlib import Path
 from typing import TYPE_CHECKING, TypedDict
 
@@ -20,7 +19,7 @@ from palclient.core.retry import RetryPolicy
 from palclient.errors import ClientClosed, ConfigError
 from palclient.events import Listener
 from palclient.models import Holder
-from palclient.runtime.event_dispatch import warn_about_async_listener
+from palclient.runtime.event_dispatch import is_async_function, warn_about_async_listener
 from palclient.values import Value, as_float, as_int, quoted, replace
 
 if TYPE_CHECKING:
@@ -210,7 +209,7 @@ def check_listener(on_event: Listener | None) -> Listener | None:
     """Return the listener. Raises ConfigError unless it is callable or None."""
     if on_event is not None and not callable(on_event):
         raise ConfigError(f"on_event must be callable, got {on_event!r}.")
-    if on_event is not None and iscoroutinefunction(on_event):
+    if on_event is not None and is_async_function(on_event):
         warn_about_async_listener()
     return on_event
 

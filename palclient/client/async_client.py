@@ -252,7 +252,7 @@ class Acquiring(Coroutine[Any, Any, "AsyncLease"]):
 
     async def __aenter__(self) -> AsyncLease:
         self._lease = await self._checkout
-        self._lease._enter_block()  # noqa: SLF001
+        BaseLease._enter_block(self._lease)  # noqa: SLF001 - a stub may lack the method
         return self._lease
 
     async def __aexit__(self, *_error: object) -> None:

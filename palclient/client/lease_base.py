@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import date, datetime
 from functools import partial
 from math import inf
@@ -382,6 +382,12 @@ class BaseLease:
 
     def _enter_block(self) -> None:
         """Start a ``with`` block, and warn if it, or the one around it, will run without a seat."""
+        # A test double may have skipped the constructor, or replaced any attribute.
+        with suppress(Exception):
+            if type(self._record) is LeaseRecord:
+                self._warn_if_reused()
+
+    def _warn_if_reused(self) -> None:
         if self._record.phase is LeasePhase.RETURNED:
             logs.warn_visibly(
                 ("reused lease", self.feature),
@@ -409,6 +415,8 @@ class BaseLease:
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str, synonyms: frozenset[str] = _CHECKIN_SYNONYMS) -> object:
+            if mixin_getattr := getattr(super(), "__getattr__", None):
+                return mixin_getattr(name)
             # A default argument, because module globals may be gone when the interpreter exits.
             if name in synonyms:
                 raise AttributeError(

@@ -70,11 +70,14 @@ def format_unused_file_warnings(
         if entry is None or not entry.value or entry.value.lower() in _FALSE_VALUES:
             continue
         if not environ.get(variable):
-            message = (
-                f"This {key} is ignored: {reason}. Set it next to SERVERNAME, or in {variable}."
-            )
+            message = f"This {key} is ignored: {reason}. {format_unused_advice(variable)}"
             warnings.append(IniWarning(line=entry.line, column=1, message=message))
     return tuple(warning.at(document.path) for warning in warnings)
+
+
+def format_unused_advice(variable: str) -> str:
+    """Return the sentence that ends the warning about a valid setting in an unused file."""
+    return f"Set it next to SERVERNAME, or in {variable}."
 
 
 def _find_malformed_lines(document: IniDocument) -> Iterator[tuple[int, str, str]]:

@@ -6,7 +6,9 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from inspect import iscoroutine, iscoroutinefunction
+from functools import partial
+from inspect import CO_COROUTINE
+from types import CoroutineType, FunctionType, MethodType
 from typing import Protocol
 
 from palclient import logs
@@ -140,6 +142,18 @@ def deduplicate(listeners: Iterable[Listener | None]) -> Iterable[Listener]:
     }.values()
 
 
+def is_async_function(listener: object) -> bool:
+    """Return whether a listener is certain to be an ``async def``.
+
+    Exact types are compared, because mocks and proxies can deceive ``inspect``, or make it raise.
+    """
+    if type(listener) is partial:
+        listener = listener.func
+    if type(listener) is MethodType:
+        listener = listener.__func__
+    return type(listener) is FunctionType and bool(listener.__code__.co_flags & CO_COROUTINE)
+
+
 def warn_about_async_listener() -> None:
     """Warn that an ``on_event`` callback creates coroutines, which nothing awaits."""
     logs.warn_visibly(
@@ -158,7 +172,7 @@ def call_listener(
     try:
         result = listener(event)
         # Argument validation cannot see an async function behind a wrapper, such as a lambda.
-        is_wrapped_async = iscoroutine(result) and not iscoroutinefunction(listener)
+        is_wrapped_async = type(result) is CoroutineType and not is_async_function(listener)
         if is_wrapped_async and isinstance(event, Acquired):
             warn_about_async_listener()
     except exception_type as error:

@@ -34,12 +34,21 @@ from palclient.client.connection.route import LicenseServerRoute, TransportFacto
 from palclient.client.connection.route_cache import RouteCache
 from palclient.config.model import EMPTY_SERVERNAME, Config, SearchStep, ServerOverride
 from palclient.config.search import find_servername, validate_search_arguments
-from palclient.connection_settings import CA_FILE, INI_FILE, PATH_VARIABLES, SERVERS, VARIABLES
+from palclient.connection_settings import (
+    CA_FILE,
+    INI_FILE,
+    PATH_VARIABLES,
+    PROXY,
+    SERVERS,
+    TLS,
+    VARIABLES,
+)
 from palclient.core.checkout import MIN_POLL_INTERVAL_S
 from palclient.core.flow import Flow
 from palclient.directories import SITE_DIRECTORY, USER_DIRECTORY
 from palclient.environment import Environment, get_environment
 from palclient.errors import ConfigError
+from palclient.formats.ini_settings_lint import format_unused_advice
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import new_lock, start_thread
 from palclient.runtime.file_io import BackgroundFileTask, poll_flow
@@ -352,7 +361,7 @@ class ConfigLoader:
         self, options: dict[str, Any], environment: Environment, search_fingerprint: object
     ) -> _LoadResult:
         """Do all the blocking file I/O of a load: read the INI files and any CA file."""
-        config = find_servername(**options, environment=environment)
+        config = self._find_config(options, environment)
         overridden_fingerprint = None
         if "servers" in self._search_overrides:
             # The user has entered servers that override the files. Fingerprint the files' settings,
@@ -377,6 +386,23 @@ class ConfigLoader:
             overridden_fingerprint,
             search_fingerprint,
             files_fingerprint,
+        )
+
+    def _find_config(self, options: Mapping[str, Any], environment: Environment) -> Config:
+        """Search the files, without warning about bypassed settings that an argument replaces."""
+        config = find_servername(**options, environment=environment)
+        replaced = [TLS, CA_FILE] if self.transport_factory.has_tls_argument else []
+        if options.get("proxy") is not None:
+            replaced.append(PROXY)
+        endings = tuple(format_unused_advice(setting.variable) for setting in replaced)
+
+        def keep_relevant(warnings: tuple[str, ...]) -> tuple[str, ...]:
+            return tuple(warning for warning in warnings if not warning.endswith(endings))
+
+        return replace(
+            config,
+            ignored=keep_relevant(config.ignored),
+            servername_warnings=keep_relevant(config.servername_warnings),
         )
 
     def _import_transport(self) -> None:
@@ -560,7 +586,7 @@ class ConfigLoader:
 
         If the files are unusable, raises ConfigError and keeps the current configuration.
         """
-        config = find_servername(**self.search_options, environment=self._environment)
+        config = self._find_config(self.search_options, self._environment)
         self._check_emptied_file(config)
         self._check_missing_file(config)  # Raises while an editor may be replacing the file.
         # Servers that the user entered in the dialog take precedence until the files are edited.

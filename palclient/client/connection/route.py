@@ -225,6 +225,7 @@ class TransportFactory:
         """
         # With a license file, no server may be needed, so create the HTTP transport on first use.
         self.is_deferred = has_license_file and create_adapter is None
+        self.has_tls_argument = tls is not None
         self._tls = tls  # A relative path is made absolute on first use.
         self._original_tls = tls  # As given, for warning messages.
         self._create_adapter = create_adapter

@@ -1,6 +1,7 @@
 """A newcomer's mistake results in a message that says what to change."""
 
 import asyncio
+import re
 import sys
 from contextlib import closing
 
@@ -107,6 +108,27 @@ def test_ini_file_with_txt_extension_is_pointed_out(tmp_path, monkeypatch, direc
     monkeypatch.chdir(ini.parent if directory == "working" else tmp_path)
     with pytest.raises(ConfigError, match=r"Found .*\.ini\.txt.* Remove \.txt"):
         palclient.find_servername()
+
+
+@pytest.mark.parametrize("servername", ["", SERVERS])
+@pytest.mark.parametrize(
+    "arguments, reported_keys",
+    [
+        ({}, ["TLS", "CAFILE", "PROXY"]),
+        ({"tls": True}, ["PROXY"]),
+        ({"tls": False}, ["PROXY"]),
+        ({"proxy": "none"}, ["TLS", "CAFILE"]),
+    ],
+)
+def test_bypassed_setting_is_reported_unless_argument_replaces_it(
+    tmp_path, settings_environ, caplog, *, servername, arguments, reported_keys
+):
+    content = f"[License]\nSERVERNAME={servername}\nTLS=yes\nCAFILE=ca.pem\nPROXY=system\n"
+    write_ini_file(tmp_path / "site", content.encode())
+    settings_environ["PALCLIENT_SERVERNAME"] = SERVERS
+    with Client(**arguments) as client:
+        assert len(client.config.ignored) == len(reported_keys)
+    assert re.findall(r"This (\w+) is ignored", caplog.text) == reported_keys
 
 
 def test_outage_errors_name_ini_file(server, tmp_path):
