@@ -48,6 +48,9 @@ class ConfigMonitor:
     response. For a lease, it reloads the configuration that the lease was checked out with. A
     background request such as a check-in may have no lease; it then reloads ``config_loader``, the
     configuration that the session used most recently.
+
+    A relayed renewal causes a single reload, because SERVERNAME may have been corrected to list the
+    master. Those leases work, so they only follow new addresses of their own cluster.
     """
 
     def __init__(self, session: ClusterSession) -> None:
@@ -64,6 +67,7 @@ class ConfigMonitor:
         self._transfers: dict[str, SeatTransfer] = {}
         # The settings last rejected for disabling TLS, so that the warning is logged only once.
         self._logged_downgrade: RouteKey | None = None
+        self._is_checking_relay = False
 
     def start(self, urgent_loader: ConfigLoader | None = None) -> None:
         """Start the background polling loop, or wake it if it is running. Does not block.
@@ -107,6 +111,55 @@ class ConfigMonitor:
                 self.start(loader)
         return False
 
+    def on_relayed_renewal(self) -> None:
+        """Start checking for a corrected SERVERNAME. Called on the renewal thread."""
+        if not self._is_checking_relay:
+            self._is_checking_relay = True
+            self._session.submit(self._check_relayed_leases())
+
+    def _check_relayed_leases(self) -> Flow[None]:
+        """Reload the configuration of every lease once."""
+        try:
+            yield FlowStep()  # See `ClusterSession.submit`.
+            started_at = monotonic()
+            for loader, records in self._group_by_loader(self._session.leases.list_all()).items():
+                yield from self._follow_same_cluster(loader, records)
+            # Many leases are renewed in several batches, which need only one reload.
+            yield from sleep(started_at, started_at + self._poll_interval_s)
+        finally:
+            self._is_checking_relay = False
+
+    def _follow_same_cluster(self, loader: ConfigLoader, records: list[LeaseRecord]) -> Flow[None]:
+        """Reload a configuration, and use its servers if they are the ones that hold the seats."""
+        session = self._session
+        yield from loader.reload_flow(REQUEST_TIMEOUT_S)
+        route = loader.configured_route
+        # A new access key cannot end the relaying, and the servers may not accept it yet.
+        if route is None or route.key == session.route.key:
+            return
+        self._warn_about_downgrade(loader)
+        # This switches the whole session, unless it also has leases of other configurations.
+        target = yield from probe_redirect(session, loader, REQUEST_TIMEOUT_S, monotonic())
+        for record in records:
+            if target.granted_seat_of(record) and session.leases.is_server_lease(record.id):
+                get_lease_context(record).move_to_session(record, target.session)
+                loader.commit_route(session.route, target.session.route)
+
+    def _group_by_loader(self, records: list[LeaseRecord]) -> dict[ConfigLoader, list[LeaseRecord]]:
+        """Group leases by configuration, omitting those whose servers no reload can change."""
+        groups: dict[ConfigLoader, list[LeaseRecord]] = {}
+        for record in records:
+            loader = record.context and get_lease_context(record).config_loader
+            if loader and loader.may_redirect_from(self._session.route):
+                groups.setdefault(loader, []).append(record)
+        return groups
+
+    @property
+    def _poll_interval_s(self) -> float:
+        # With a short TTL, poll about six times before a lease can expire.
+        ttl_s = self._session.leases.ttl_s or inf
+        return min(CONFIG_POLL_INTERVAL_S, max(MIN_POLL_INTERVAL_S, ttl_s / 6))
+
     def _run(self) -> Flow[None]:
         """Poll the configuration for new server addresses while any lease or request needs them."""
         try:
@@ -127,9 +180,7 @@ class ConfigMonitor:
         self, leases_by_loader: dict[ConfigLoader, list[LeaseRecord]], started_at: float
     ) -> Flow[float]:
         """Reload each configuration, redirect its leases, and return the next polling interval."""
-        # With a short TTL, poll about six times before a lease can expire.
-        ttl_s = self._session.leases.ttl_s or inf
-        interval_s = min(CONFIG_POLL_INTERVAL_S, max(MIN_POLL_INTERVAL_S, ttl_s / 6))
+        interval_s = self._poll_interval_s
         for loader, records in leases_by_loader.items():
             max_delay_s = yield from self._reload_and_redirect(loader, records, started_at)
             interval_s = min(interval_s, max_delay_s)
@@ -160,16 +211,8 @@ class ConfigMonitor:
         with leases.lock:
             groups = {loader: [] for loader in self._loaders_to_reload}
             self._loaders_to_reload.clear()
-        candidates = leases.list_needing_seat()
-        route = self._session.route
-        # Skip leases whose servers cannot be changed by reloading the configuration.
-        self._waiting_leases = [
-            record
-            for record in candidates
-            if record.context and get_lease_context(record).config_loader.may_redirect_from(route)
-        ]
-        for record in self._waiting_leases:
-            groups.setdefault(get_lease_context(record).config_loader, []).append(record)
+        groups |= self._group_by_loader(leases.list_needing_seat())
+        self._waiting_leases = [record for records in groups.values() for record in records]
         return groups
 
     def _close_transfer(self, record: LeaseRecord, error: PalError | None = None) -> None:
@@ -189,12 +232,8 @@ class ConfigMonitor:
         session = self._session
         yield from loader.reload_flow(CONFIG_READ_TIMEOUT_S)
         new_servers = loader.configured_route
-        action = decide_redirect(session.route, new_servers, RedirectTrigger.FAILURE)
-        # Warn once if the new settings are being ignored because they would disable TLS.
-        is_downgrade = action is RedirectAction.REFUSE_DOWNGRADE
-        if is_downgrade and records and new_servers and new_servers.key != self._logged_downgrade:
-            self._logged_downgrade = new_servers.key
-            logs.write("warning", "%s", describe_redirect(session.route, loader).strip())
+        if records:
+            self._warn_about_downgrade(loader)
         # Keep the first probe short, because a checkout may be waiting for its result.
         was_probed = new_servers and new_servers.last_probe
         timeout_s = REQUEST_TIMEOUT_S if was_probed else TRY_EACH_SERVER_ONCE
@@ -207,6 +246,16 @@ class ConfigMonitor:
         for record in records:
             self._close_transfer(record, probe.error if probe else None)
         return inf
+
+    def _warn_about_downgrade(self, loader: ConfigLoader) -> None:
+        """Warn once if the new settings are being ignored because they would disable TLS."""
+        route = self._session.route
+        new_route = loader.configured_route
+        action = decide_redirect(route, new_route, RedirectTrigger.FAILURE)
+        is_downgrade = action is RedirectAction.REFUSE_DOWNGRADE
+        if is_downgrade and new_route and new_route.key != self._logged_downgrade:
+            self._logged_downgrade = new_route.key
+            logs.write("warning", "%s", describe_redirect(route, loader).strip())
 
     def _move_leases(self, target: RedirectTarget, records: list[LeaseRecord]) -> Flow[float]:
         """Move leases to the ``target`` servers, requesting new seats where necessary.

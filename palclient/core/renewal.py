@@ -54,7 +54,7 @@ def make_renewal_context(
     if ttl_s is None:
         return context
     # Disable ``on_no_response``, which reloads the configuration. A slow renewal must not trigger a
-    # reload; only an overdue renewal or a failed attempt to reclaim seats does.
+    # reload; only an overdue or relayed renewal, or a failed attempt to reclaim seats, does.
     return replace(context, ttl_s=ttl_s, policy=context.policy.within(ttl_s), on_no_response=None)
 
 
@@ -98,6 +98,8 @@ def _renew_batch(
         # The batch size limit may have truncated the request. The remaining IDs stay due.
         ids = result.ids
         leases.apply_renewal(ids, result.sent_at, result.reply)
+        if result.reply.sender.is_relayed:
+            context.on_relayed_renewal()
     # Delay the next attempt for any lease that was not renewed.
     leases.postpone(ids, result.now, context.policy.probe_s)
     return result.now

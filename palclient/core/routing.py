@@ -49,6 +49,7 @@ class RequestRoutingContext(Value):
         on_no_response: Called repeatedly while no master responds; must not block. It returns True
             if the configuration now lists other servers, which stops the search.
         has_valid_lease: Returns whether a lease from these servers is valid at the given time.
+        on_relayed_renewal: Called after a standby has relayed a renewal; must not block.
     """
 
     tracker: TopologyTracker
@@ -59,6 +60,7 @@ class RequestRoutingContext(Value):
     get_route: Callable[[], Route] | None = None
     on_no_response: Callable[[], bool] | None = None
     has_valid_lease: Callable[[float], bool] = lambda _now: False
+    on_relayed_renewal: Callable[[], None] = lambda: None
 
     def with_current_route(self) -> RequestRoutingContext:
         """Return a context with the client's current route, or ``self`` if it is unchanged."""

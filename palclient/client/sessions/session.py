@@ -86,6 +86,7 @@ class ClusterSession:
             get_route=lambda: self.route,
             on_no_response=self.config_monitor.on_background_timeout,
             has_valid_lease=self.leases.has_valid_server_lease,
+            on_relayed_renewal=self.config_monitor.on_relayed_renewal,
         )
         self.checkins = CheckinQueue(
             self.leases,

@@ -7,7 +7,7 @@ from itertools import permutations
 
 import pytest
 
-from palclient import AsyncClient, MasterChanged, SeatsTaken
+from palclient import AsyncClient, Client, MasterChanged, SeatsTaken
 from palclient.cli.exit_codes import ExitCode
 from tests.support.etcd.relay_triad import (
     ACCESS_KEY,
@@ -64,6 +64,19 @@ def test_client_is_served_through_standby(triad, hosts):
         assert len(triad.pool()["lingering"]) == 1
         client.return_borrowed("F")
         assert client.status(timeout=15).master.endpoint.host == hosts[-1]
+    assert triad.pool()["in_use"] == 0
+
+
+def test_relayed_lease_follows_corrected_servername(triad, tmp_path):
+    ini = tmp_path / "palclient.ini"
+    outdated = triad.list_hosts(triad.closed_hosts[0], *triad.hosts[1:])
+    ini.write_text(f"[License]\nSERVERNAME={outdated}\n")
+    options = {"tls": triad.ca_file, "access_key": ACCESS_KEY, "timeout": TRIAD_TIMEOUT_S}
+    with Client(ini=ini, **options) as client, client.checkout("F") as lease:
+        grant = lease.grant
+        replace_text(ini, triad.closed_hosts[0], triad.primary.host)
+        wait_until(lambda: getattr(lease.master, "host", "") == triad.primary.host, "the move", 60)
+        assert lease.grant == grant
     assert triad.pool()["in_use"] == 0
 
 
