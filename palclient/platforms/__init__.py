@@ -26,3 +26,14 @@ MAX_WAIT_S = 0.2 if sys.platform == "win32" else float("inf")
 
 CONNECTION_REFUSED_DELAY_S = 2.5 if sys.platform == "win32" else 0.0
 """Time to detect a closed port. Windows retries a refused connection for about 2 s."""
+
+# What this package imports on first use to lock and replace files, and to identify the computer.
+OFFLINE_LICENSE_MODULES = {
+    "win32": (
+        "getpass",
+        "palclient.platforms.windows.access_lists",
+        "palclient.platforms.windows.files",
+        "palclient.platforms.windows.machine",
+    ),
+    "darwin": ("ctypes", "fcntl", "subprocess"),
+}.get(sys.platform, ("encodings.ascii", "fcntl"))

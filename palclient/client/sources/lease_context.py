@@ -8,6 +8,7 @@ from copy import copy
 from palclient.client.arguments import CheckoutArguments
 from palclient.client.connection.config_loader import ConfigLoader
 from palclient.client.rerouting import KEY_RELOAD_TIMEOUT_S, reload_access_key
+from palclient.client.sessions.fallback_queue import import_offline_sources
 from palclient.client.sessions.session import ClusterSession
 from palclient.client.sources.switching import (
     BorrowExpiryHandler,
@@ -124,6 +125,8 @@ class LeaseContext:
         may_borrow = allow_borrowed and record.accepts_borrowed_seat and self.session.has_servers
         has_borrowed_seats = may_borrow and has_borrowed_files()
         if has_borrowed_seats or self.local_sources.has_files:
+            needs_local_code = self.local_sources.has_files and not record.grant.is_local
+            import_offline_sources(borrowed=has_borrowed_seats, local=needs_local_code)
             # If the process is out of file descriptors, treat these sources as unavailable.
             with suppress(ImportError, OSError):
                 selector = OfflineLicenseFallback(record, has_borrowed_seats=has_borrowed_seats)

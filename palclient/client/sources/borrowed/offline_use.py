@@ -150,8 +150,6 @@ def checkout_borrowed_seat(
 
 def switch_to_borrowed_seat(session: ClusterSession, record: LeaseRecord) -> None:
     """Switch a lease that is about to be lost to a matching borrowed seat, if the user has one."""
-    if record.grant.feature not in _list_borrowed_features():
-        return
     # If the lease's own borrowed seat has been extended, adopt the later expiry time instead.
     if apply_extension(session, record):
         return
@@ -176,15 +174,6 @@ def switch_to_borrowed_seat(session: ClusterSession, record: LeaseRecord) -> Non
         if events is None:  # The lease was reclaimed or checked in concurrently.
             store.release()
     session.on_lease_moved(record.id, events or [])
-
-
-def _list_borrowed_features() -> set[str]:
-    """Return the features for which the user has a readable borrowed-seat file."""
-    return {
-        store.content.feature
-        for store in iter_stored_seats()
-        if isinstance(store.content, BorrowedSeatRecord)
-    }
 
 
 def apply_extension(session: ClusterSession, record: LeaseRecord) -> bool:
@@ -268,8 +257,8 @@ def lock_matching_seat(
         problem = _check_seat(session, store, request)
         if not problem:
             problem = _lock_seat(store, request)
-        if not problem:
-            # Check again, because locking has reloaded the file.
+        if not problem and store.content != seat:
+            # Locking has reloaded the file, which another process has changed meanwhile.
             problem = _check_seat(session, store, request)
         if problem:
             store.release()
