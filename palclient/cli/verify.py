@@ -14,7 +14,7 @@ from palclient.errors import ConfigError, NoQuorum, NoServerReachable
 from palclient.formats.ini import read_ini
 from palclient.formats.proxy import HttpProxy
 from palclient.formats.proxy_settings import read_proxy_settings
-from palclient.models import NodeStatus, ServerName
+from palclient.models import NodeStatus, ServerName, TriadStatus
 
 TIMEOUT_S = 5.0  # for all nodes together
 
@@ -34,8 +34,8 @@ def require_triad(
     only_master: bool = False,
     timeout_s: float = TIMEOUT_S,
     paths: Sequence[str] = (),
-) -> set[str]:
-    """Check that the servers match SERVERNAME and have a master, and return their cluster IDs.
+) -> TriadStatus:
+    """Check that the servers match SERVERNAME and have a master, and return their status.
 
     Blocks for at most ``timeout_s`` seconds. With ``only_master``, only the presence of a master
     is checked. ``paths`` are the files to be redirected, which may configure a proxy.
@@ -81,7 +81,7 @@ def require_triad(
             advice=f"{_build_advice(servername, nodes)} If the value is correct: {remedy}"
             " To require only a master, use --verify=master.",
         )
-    return {node.cluster for node in nodes if node.cluster}
+    return status
 
 
 def _format_detail(node: NodeStatus) -> str:

@@ -233,10 +233,10 @@ class ParallelHostResolver:
             results = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
             self._addresses[host] = tuple(dict.fromkeys(str(address[0]) for *_, address in results))
 
-    def addresses(self) -> dict[str, tuple[str, ...]]:
-        """Return the addresses resolved so far; lookups that are still running are skipped."""
+    def addresses(self, timeout_s: float = LOOKUP_TIMEOUT_S) -> dict[str, tuple[str, ...]]:
+        """Return each host's addresses, waiting up to ``timeout_s`` for each running lookup."""
         for thread in self._threads:
-            thread.join(LOOKUP_TIMEOUT_S)
+            thread.join(timeout_s)
         return dict(self._addresses)
 
 

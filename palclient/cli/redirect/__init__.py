@@ -8,6 +8,7 @@ This is also the entry point of the single-file tool. The work is done by `palcl
     overview         lists the replaced values and the files to review
     overrides        warns about settings that take precedence over the edited files
     triad_warning    warns when one server replaces a triad
+    master_warning   warns when the new value omits the master
     borrowed_seats   reports seats that are still borrowed from the old servers
 """
 
@@ -22,6 +23,7 @@ from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from itertools import chain
 from operator import attrgetter
+from typing import NamedTuple
 
 from palclient.atomic_write import WriteOptions, create_file
 from palclient.cli.arguments import json_if_interrupted, parse_arguments
@@ -83,6 +85,11 @@ from palclient.redirect.results import (
 from palclient.redirect.run_history import RunSummary, clean_up_killed_runs, list_runs, register_run
 from palclient.redirect.undo_journal import new_journal_path
 from palclient.secrecy import hide_secrets
+
+
+class _VerifyResult(NamedTuple):
+    cluster_ids: set[str]
+    warnings: list[str]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -174,8 +181,9 @@ def _run_redirect(paths: Iterable[str], options: argparse.Namespace) -> int:
     with open_csv_report(options.report) if options.report else nullcontext() as csv_file:
         plan, explicit_paths = _build_plan(paths, options)
         notes: list[str] = []
+        warnings: list[str] = []
         if options.verify:
-            cluster_ids = _verify_servers(_list_new_servers(plan), options)
+            cluster_ids, warnings = _verify_servers(_list_new_servers(plan), options)
             notes = _describe_borrowed_seats(plan, cluster_ids, options)
         labels = get_status_labels(
             is_undo=options.undo is not None, is_dry_run=options.dry_run or options.check
@@ -190,7 +198,7 @@ def _run_redirect(paths: Iterable[str], options: argparse.Namespace) -> int:
             note = f"{options.report}: the report is incomplete: {csv_error}."
             report = replace(report, notes=(*report.notes, note))
         # Print the results even after a CSV error, because the INI files have been changed.
-        _print_report(report, plan, labels, explicit_paths, options)
+        _print_report(report, plan, labels, explicit_paths, options, server_warnings=warnings)
     if is_interrupted:
         print_message("Interrupted.")
         return ExitCode.INTERRUPTED
@@ -295,25 +303,29 @@ def _list_new_servers(plan: RedirectPlan) -> Iterator[str]:
             yield change.new
 
 
-def _verify_servers(servernames: Iterable[str], options: argparse.Namespace) -> set[str]:
-    """Check that the new license servers are working, and return their cluster IDs.
+def _verify_servers(servernames: Iterable[str], options: argparse.Namespace) -> _VerifyResult:
+    """Check that the new license servers are working.
 
     Checks ``--to`` if given, otherwise ``servernames``. With ``--force``, a failure only warns.
     """
+    from palclient.cli.redirect.master_warning import warn_about_omitted_master
     from palclient.cli.verify import require_triad
 
     only_master = options.verify == "master"
     cluster_ids: set[str] = set()
+    warnings: list[str] = []
     try:
         unique_values = [options.to] if options.to else list(dict.fromkeys(servernames))
         for value in unique_values:
             servername = parse_servername(value)
-            cluster_ids |= require_triad(servername, only_master=only_master, paths=options.paths)
+            status = require_triad(servername, only_master=only_master, paths=options.paths)
+            cluster_ids.update(node.cluster for node in status.nodes if node.cluster)
+            warnings += warn_about_omitted_master(servername, status)
     except (TriadUnavailable, ConfigError) as error:
         if not options.force:
             raise
         print_message(f"warning: {error.message}\nWriting anyway (--force).")
-    return cluster_ids
+    return _VerifyResult(cluster_ids, warnings)
 
 
 def _describe_borrowed_seats(
@@ -342,10 +354,9 @@ def _list_old_servers(change: FileChange | FileOutcome) -> list[str]:
 
 def _make_ini(options: argparse.Namespace) -> int:
     """Handle ``--make-ini``: create an INI file for new clients, and print the result."""
-    if options.verify:
-        _verify_servers((), options)
+    warnings = _verify_servers((), options).warnings if options.verify else []
     make_ini(options.make_ini, options.to, section=options.add or "License")
-    warnings = [warning.message for warning in check_readable(options.make_ini)]
+    warnings += [warning.message for warning in check_readable(options.make_ini)]
     if options.json:
         result = {"created": options.make_ini, "servername": options.to}
         print_json({**result, "warnings": warnings} if warnings else result)
@@ -359,7 +370,8 @@ def _make_ini(options: argparse.Namespace) -> int:
 def _make_reg(options: argparse.Namespace) -> int:
     """Handle ``--make-reg``: create a .reg file that points Windows clients at the new servers."""
     if options.verify:
-        _verify_servers((), options)
+        for warning in _verify_servers((), options).warnings:
+            print_message(f"warning: {warning}")
     path = options.make_reg
     content = format_reg_file(options.registry, options.to)
     try:
@@ -413,6 +425,8 @@ def _print_report(
     labels: Mapping[Status, str],
     explicit_paths: frozenset[str],
     options: argparse.Namespace,
+    *,
+    server_warnings: Iterable[str],
 ) -> None:
     """Print the results as JSON or text, with warnings about settings that override them."""
     report = replace(report, notes=(*report.notes, *_explain_missing_matches(report, options)))
@@ -421,7 +435,7 @@ def _print_report(
         overrides = find_remaining_overrides(report.outcomes, options.registry)
     warn_about_overrides(overrides)
     old_values = chain.from_iterable(map(_list_old_servers, report.of(Status.CHANGED)))
-    triad_warnings = list(warn_about_replaced_triads(old_values, options))
+    triad_warnings = [*warn_about_replaced_triads(old_values, options), *server_warnings]
     if options.json:
         report = replace(report, notes=(*report.notes, *triad_warnings))
         diff = plan.diff() if options.dry_run else None

@@ -208,3 +208,20 @@ def test_redirect_accepts_relay_only_as_proof_of_master(triad, tmp_path, flag, e
     exit_code, _, text = run_palclient(triad, "redirect", flag, "--to", servername, str(ini))
     assert exit_code == expected, text
     assert (servername in ini.read_text()) is (expected == ExitCode.OK)
+
+
+@pytest.mark.parametrize(
+    "action",
+    [
+        ["--add=License"],
+        ["--json", "--add=License"],
+        ["--make-ini"],
+        ["--registry=V", "--make-reg"],
+    ],
+)
+@pytest.mark.parametrize("role, warning_count", [("primary", 0), ("tertiary", 1)])
+def test_redirect_warns_if_value_omits_master(triad, tmp_path, action, role, warning_count):
+    flags = "--verify=master", "--to", getattr(triad, role).servername, *action
+    exit_code, _, text = run_palclient(triad, "redirect", *flags, str(tmp_path / "new.ini"))
+    assert exit_code == ExitCode.OK, text
+    assert text.count(f"include the master, {triad.primary.servername}") == warning_count
