@@ -25,6 +25,14 @@ INI_PATTERN = "*.[iI][nN][iI]"
 _INI_FILES = ("**", INI_PATTERN)  # what a directory argument expands to
 _EXTENDED_LENGTH_DRIVE = re.compile(r"[\\/]{2}[?.][\\/](?!UNC[\\/])", re.IGNORECASE)  # \\?\C:\...
 _JUNCTION_TAG = 0xA0000003  # IO_REPARSE_TAG_MOUNT_POINT
+# In lower case. No client reads its settings from these, and most are unreadable or read-only.
+_SYSTEM_DIRECTORIES = frozenset(
+    {
+        *(".snapshot", "~snapshot", "#snapshot", ".snapshots", ".zfs", "@recently-snapshot"),
+        *("$recycle.bin", "#recycle", "@recycle", ".trashes"),
+        *("lost+found", "system volume information", "dfsrprivate"),
+    }
+)
 
 
 class DiscoveredPath(str):
@@ -44,6 +52,7 @@ class CandidatePath:
         is_explicit: the user supplied ``path``, so it may also be a directory or a pattern.
         is_recursive: subdirectories are searched anyway, so a matching one is not expanded again.
         is_discovered: it came from a directory search, so it may belong to another application.
+        is_from_pattern: the user's argument was a pattern, which also searches system directories.
     """
 
     order: int
@@ -52,6 +61,7 @@ class CandidatePath:
     is_explicit: bool = False
     is_recursive: bool = False
     is_discovered: bool = False
+    is_from_pattern: bool = False
 
     @property
     def is_tree(self) -> bool:
@@ -71,11 +81,13 @@ class VisitResult:
     """Further paths to visit, and the planned changes or outcomes of any files.
 
     ``links`` are the symbolic links and junctions that a recursive search did not descend into.
+    ``system_directories`` are the snapshot and system directories that it skipped.
     """
 
     candidates: tuple[CandidatePath, ...] = ()
     results: tuple[FileChange | FileOutcome, ...] = ()
     links: tuple[str, ...] = ()
+    system_directories: tuple[str, ...] = ()
 
 
 def visit_path(candidate: CandidatePath, request: ServerNameEditOptions) -> VisitResult:
@@ -140,6 +152,7 @@ def _visit_explicit(candidate: CandidatePath, request: ServerNameEditOptions) ->
             parts=_INI_FILES,
             is_recursive=True,
             is_discovered=True,
+            is_from_pattern=candidate.is_from_pattern,
         )
         return VisitResult(candidates=(directory,))
     exists = os.path.lexists(path)
@@ -172,7 +185,12 @@ def _split_pattern(candidate: CandidatePath) -> CandidatePath:
     directory = drive + (os.sep if is_root else os.sep.join(base_components))
     parts = tuple(name for name in components[first_wildcard:] if name)
     return replace(
-        candidate, path=directory, parts=parts, is_explicit=False, is_recursive="**" in parts
+        candidate,
+        path=directory,
+        parts=parts,
+        is_explicit=False,
+        is_recursive="**" in parts,
+        is_from_pattern=True,
     )
 
 
@@ -188,14 +206,7 @@ def _expand_directory(candidate: CandidatePath, request: ServerNameEditOptions) 
             return VisitResult()
         return VisitResult(candidates=(_make_child(candidate, path, remaining),))
     if pattern == "**":
-        # Try the rest of the pattern here, and the whole pattern in each subdirectory.
-        entries = _list_entries(candidate.path, lambda _: True)
-        current = replace(candidate, parts=tuple(remaining) or ("*",))
-        children = (
-            replace(candidate, path=path) for path, entry in entries if _is_real_directory(entry)
-        )
-        links = tuple(path for path, entry in entries if _is_link(entry))
-        return VisitResult(candidates=(current, *children), links=links)
+        return _expand_tree(candidate)
     if request.ini_names and candidate.is_discovered and pattern == INI_PATTERN:
         entries = _list_entries(candidate.path, request.selects_name)
     else:
@@ -208,6 +219,22 @@ def _expand_directory(candidate: CandidatePath, request: ServerNameEditOptions) 
         # Evaluated here, on the worker thread, because it can block.
         results=tuple(map(make_directory_outcome, directories)),
     )
+
+
+def _expand_tree(candidate: CandidatePath) -> VisitResult:
+    """Expand ``**``: try the rest of the pattern here, and all of it in each subdirectory."""
+    entries = _list_entries(candidate.path, lambda _: True)
+    candidates = [replace(candidate, parts=candidate.parts[1:] or ("*",))]
+    skipped = []
+    for path, entry in entries:
+        if not _is_real_directory(entry):
+            continue
+        if entry.name.lower() in _SYSTEM_DIRECTORIES and not candidate.is_from_pattern:
+            skipped.append(path)
+        else:
+            candidates.append(replace(candidate, path=path))
+    links = tuple(path for path, entry in entries if _is_link(entry))
+    return VisitResult(candidates=tuple(candidates), links=links, system_directories=tuple(skipped))
 
 
 def _list_entries(
@@ -248,4 +275,5 @@ def _make_child(parent: CandidatePath, path: str, remaining_parts: list[str]) ->
         is_explicit=is_explicit,
         is_recursive=parent.is_recursive,
         is_discovered=parent.is_discovered,
+        is_from_pattern=parent.is_from_pattern,
     )

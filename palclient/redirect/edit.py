@@ -23,7 +23,11 @@ from palclient.formats.ini_servername_lint import has_empty_servername
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
 from palclient.redirect import search_filter
-from palclient.redirect.advisories import warn_about_old_value, warn_about_other_name
+from palclient.redirect.advisories import (
+    warn_about_added_key,
+    warn_about_old_value,
+    warn_about_other_name,
+)
 from palclient.redirect.classify import explain_add_skipped
 from palclient.redirect.diff import format_diff
 from palclient.redirect.evidence import LazyIniFile
@@ -263,8 +267,9 @@ def _plan_servername_insert(
     line, byte_offset = document.locate(position)
     splice = Splice(start=byte_offset, old=b"", new=document.encode(insertion))
     line += insertion[: insertion.index(entry)].count(newline)
+    warnings = tuple(warn_about_added_key(document, request.add))
     return _make_verified_change(
-        path, target, document, request.to, (splice,), request=request, line=line
+        path, target, document, request.to, (splice,), request=request, line=line, warnings=warnings
     )
 
 

@@ -9,6 +9,7 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from palclient.atomic_write import WriteOptions
+from palclient.redirect.advisories import merge_added_key_warnings
 from palclient.redirect.apply import plan_restore
 from palclient.redirect.discovery import (
     CandidatePath,
@@ -20,7 +21,11 @@ from palclient.redirect.discovery import (
 from palclient.redirect.file_batches import BatchLimits, ProgressCallback, run_changes
 from palclient.redirect.request import ServerNameEditOptions
 from palclient.redirect.results import FileChange, FileOutcome
-from palclient.redirect.search_gaps import describe_missing_names, describe_outside_links
+from palclient.redirect.search_gaps import (
+    describe_missing_names,
+    describe_outside_links,
+    describe_system_directories,
+)
 from palclient.redirect.worker_pool import TimeoutResult, TimeoutWorkerPool
 
 Result = FileChange | FileOutcome
@@ -33,20 +38,22 @@ class _PlannedFile(NamedTuple):
 
 
 class _SearchExtent:
-    """The top directories of a search, and the links inside them that it did not follow."""
+    """The top directories of a search, and the links and subdirectories that it skipped."""
 
     def __init__(self) -> None:
         self.trees: set[str] = set()
         self.links: set[str] = set()
+        self.system_directories: set[str] = set()
 
     def record_visit(self, candidate: CandidatePath, visit: VisitResult) -> None:
         self.links.update(visit.links)
+        self.system_directories.update(visit.system_directories)
         if not candidate.is_tree:
             self.trees.update(child.path for child in visit.candidates if child.is_tree)
 
 
 class SearchResult(NamedTuple):
-    """The plan for each file, and warnings about what the search missed."""
+    """The plan for each file, and warnings about the whole run."""
 
     results: tuple[Result, ...]
     explicit_paths: frozenset[str]  # selected by the user, rather than by a directory search
@@ -74,11 +81,13 @@ def plan_files(
         # A file that is reachable through several paths is only changed through the first.
         results_by_real_path.setdefault(_get_real_path(result), result)
     explicit_paths = frozenset(result.path for result in explicit_results)
-    notes: list[str] = []
+    results = list(results_by_real_path.values())
+    notes = merge_added_key_warnings(results)
     if files:  # There are none if nothing is left to retry.
         notes += describe_missing_names(request.ini_names, (file.result.path for file in files))
+        notes += describe_system_directories(extent.system_directories, extent.trees)
         notes += describe_outside_links(extent.links, extent.trees, limits)
-    return SearchResult(tuple(results_by_real_path.values()), explicit_paths, tuple(notes))
+    return SearchResult(tuple(results), explicit_paths, tuple(notes))
 
 
 def plan_restores(

@@ -227,7 +227,8 @@ class RedirectPlan:
         options: which attributes of a changed file to preserve.
         undone: for an undo, the last change to each file, keyed by its number in the journal.
         journal: for an undo, the path of that journal.
-        notes: warnings about what the search missed. The report repeats them.
+        notes: warnings about the whole run, such as what the search missed. The report repeats
+            them.
     """
 
     results: tuple[FileChange | FileOutcome, ...]

@@ -1,4 +1,4 @@
-"""Explain what a directory search missed: file names without a match, and linked directories."""
+"""Explain what a directory search missed: file names without a match, and skipped directories."""
 
 from __future__ import annotations
 
@@ -27,6 +27,20 @@ def describe_missing_names(ini_names: Collection[str], paths: Iterable[str]) -> 
                 f"No file named '{format_excerpt(name)}' was found. --ini-name needs the exact"
                 " name, including its extension."
             )
+
+
+def describe_system_directories(skipped: Collection[str], trees: Iterable[str]) -> Iterator[str]:
+    """Yield one warning for the skipped directories, except those that were also arguments."""
+    if not skipped:
+        return
+    searched = {PurePath(os.path.abspath(tree)) for tree in trees}
+    paths = [path for path in skipped if PurePath(os.path.abspath(path)) not in searched]
+    if paths:
+        others = f" and {len(paths) - 1} more" if len(paths) > 1 else ""
+        yield escape_unprintable(
+            f"Snapshot and system directories were not searched: {min(paths)}{others}. To include"
+            " one, name it as an argument."
+        )
 
 
 def describe_outside_links(

@@ -263,3 +263,67 @@ def test_offline_machine_is_listed_by_name(tmp_path, capsys, name, is_empty):
     main(["redirect", *paths, "--to", NEW_SERVERNAME, "--check", "--by-machine"])
     lines = capsys.readouterr().out.splitlines()
     assert [line.partition(":")[0] for line in lines[:2]] == ["pc1", machine]
+
+
+def test_add_warns_once_per_run_about_hidden_site_settings(run_redirect):
+    for name in ("a/palclient.ini", "b/palclient.ini", "b/license.ini"):
+        write_file(f"pcs/{name}", "[License]\nTLS=yes\n")
+    report = json.loads(run_redirect("--add", "License", "--json", "--dry-run"))
+    [note] = report["notes"]
+    assert "TLS settings and access key" in note
+    assert [file["warnings"] for file in report["files"]] == [[], [], []]
+    assert lines_starting_with(run_redirect("--add", "License"), "warning") == [f"warning: {note}"]
+    assert "warning" not in run_redirect("--add", "License")
+
+
+def test_new_file_gets_warning_with_add_but_not_with_make_ini(tmp_path, capsys):
+    command = ["redirect", "--to", NEW_SERVERNAME, "--add", "License"]
+    assert main([*command, str(tmp_path / "a.ini")]) == 0
+    assert "site-wide" in capsys.readouterr().out
+    assert main([*command, "--make-ini", str(tmp_path / "b.ini")]) == 0
+    assert "site-wide" not in "".join(capsys.readouterr())
+
+
+@pytest.mark.parametrize(
+    "settings",
+    ["TLS=yes\nLICENSE_ACCESS_KEY=0123456789abcdef", "LICENSE_SITE_SETTINGS=yes", "SERVERNAME=1@a"],
+)
+def test_add_that_hides_nothing_causes_no_warning(run_redirect, settings):
+    write_file("pcs/palclient.ini", f"[License]\n{settings}\n")
+    output = run_redirect("--add", "License")
+    assert "1 changed" in output
+    assert "warning" not in output
+
+
+def test_add_warns_if_own_settings_are_in_another_section(run_redirect):
+    write_file("pcs/palclient.ini", "[Other]\nTLS=yes\nLICENSE_ACCESS_KEY=0123456789abcdef\n")
+    assert "site-wide" in run_redirect("--add", "License")
+
+
+def test_system_directories_are_skipped_with_one_warning(run_redirect):
+    write_file("pcs/snapshot/Cam.ini")
+    names = ".snapshot", "a/~snapshot", "a/b/$Recycle.Bin", "System Volume Information"
+    copies = [write_file(f"pcs/{name}/monday/Cam.ini") for name in names]
+    for arguments in ([], ["--check"]):
+        [warning] = lines_starting_with(run_redirect(*arguments), "warning")
+        assert "not searched: pcs/.snapshot and 3 more." in warning
+    assert {copy.read_text() for copy in copies} == {CLIENT_INI}
+    report = json.loads(run_redirect("--check", "--json"))
+    assert len(report["notes"]) == 1
+    assert len(report["files"]) == 1
+
+
+def test_named_system_directory_is_searched_without_warning(run_redirect):
+    write_file("pcs/Cam.ini")
+    write_file("pcs/.zfs/snapshot/Cam.ini")
+    output = run_redirect("./pcs/.zfs/")
+    assert "2 changed" in output
+    assert "warning" not in output
+
+
+@pytest.mark.parametrize("pattern", ["**/*.ini", "*", "pc/*", "*/.snapshot/*.ini"])
+def test_pattern_searches_system_directories(tmp_path, pattern):
+    write_file(tmp_path / "pc/.snapshot/Cam.ini")
+    plan = plan_redirect(tmp_path / pattern, to=NEW_SERVERNAME)
+    assert len(plan.changes) == 1
+    assert plan.notes == ()
