@@ -22,10 +22,11 @@ Module map:
                       usage_report, ttl_check
     leases            lease_table, lease_record, lease_states, lease_timing
     policies          source_policy (license file, server, borrowed seat or trial), redirect_policy
-    finding a master  dispatch (the fast path), server_selection (the search), attempt_schedule,
-                      long_poll, retry, attempt_log, topology, rollback, batch_size,
-                      address_search, relay, relay_probe, servername_check,
-                      routing (their context and results)
+    finding a master  dispatch (the fast path), server_selection (the search), address_search,
+                      routing (their context and results), topology, retry, batch_size,
+                      relay_probe, servername_check
+    search components node_table, attempt_schedule, attempt_tracker (what may have been executed),
+                      long_poll, relay, rollback, search_limits, failure_summary, attempt_log
     wire format       protocol, json_fields, borrowing, signatures, status_request, gateways
     stored formats    seat_files
     errors            error_messages

@@ -11,6 +11,7 @@ only one of them. The search therefore stays within one address family where it 
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from math import inf
 
 from palclient.core.attempt_log import RequestAttempt
@@ -21,10 +22,11 @@ from palclient.core.flow import (
     PendingRequest,
     RequestFailure,
 )
-from palclient.core.protocol import ErrorReply, LongPoll, Reply, Request
-from palclient.core.routing import MasterResponse, MasterUnavailableResult, RequestRoutingContext
-from palclient.core.server_selection import MasterSearch, NodeSearchState
-from palclient.core.topology import Topology
+from palclient.core.node_table import NodeSearchState, NodeTable
+from palclient.core.protocol import LongPoll, RelayTarget, Reply, Request
+from palclient.core.routing import MasterResponse, RequestRoutingContext
+from palclient.core.server_selection import MasterSearch
+from palclient.core.topology import Topology, TopologyTracker
 from palclient.models import ROLES, Role
 from palclient.values import replace
 
@@ -48,8 +50,82 @@ def _select_first_family(ip_addresses: tuple[str, ...]) -> list[str]:
     return [address for address in ip_addresses if is_ipv6(address) == is_ipv6(ip_addresses[0])]
 
 
+class AddressTable(NodeTable):
+    """The addresses of one host name, and which server is behind each.
+
+    Attributes:
+        addresses: Each node's IP address. With "", the transport chooses.
+        roles: The roles of the nodes that have responded.
+        ignored: The nodes that belong to another cluster, or are another node's IPv6 address.
+    """
+
+    def __init__(self, tracker: TopologyTracker) -> None:
+        super().__init__(tracker)
+        self.addresses = [""]
+        self.roles: dict[int, Role | None] = {}
+        self.ignored: set[int] = set()
+
+    @property
+    def has_several(self) -> bool:
+        """Whether the search has been extended beyond the first address."""
+        return len(self) > 1
+
+    def add(self, address: str) -> int:
+        """Add a node, and return its index."""
+        self._states.append(NodeSearchState())
+        self.addresses.append(address)
+        return len(self) - 1
+
+    def get_entry(self, _node: int, /) -> int:
+        """Return the index of SERVERNAME's only entry."""
+        return 0
+
+    def address_request(self, pending: PendingRequest, node: int, /) -> PendingRequest:
+        """Bind a request to the node's address, unless the transport still chooses."""
+        if not self.has_several:
+            return pending
+        return replace(pending, node=node, ip_address=self.addresses[node])
+
+    def find_by_role(self, role: Role | None, slow_nodes: Collection[int], /) -> int | None:
+        """Identify a server by its role, or else as one of the nodes that do not respond."""
+        if not self.has_several:
+            return super().find_by_role(role, slow_nodes)
+        if role is None:
+            return None
+        for node, reported_role in self.roles.items():
+            if reported_role is role:
+                return node
+        if sorted(map(is_ipv6, self.addresses)) == [False, True]:
+            return None  # Probably one dual-stack standby, which says nothing about the master.
+        unidentified = self._list_unidentified()
+        for node in unidentified:
+            if not self[node].failures and node not in slow_nodes:
+                return None
+        return min(unidentified, default=None)
+
+    def get_role(self, node: int) -> Role | None:
+        """Return the role that the node has reported, if any."""
+        return self.roles.get(node)
+
+    def list_possible_masters(self, target: RelayTarget | None) -> list[int]:
+        """Return the nodes with the master's role, or else those that have not responded."""
+        if not self.has_several:
+            return []
+        confirmed = [node for node, role in self.roles.items() if target and role is target.role]
+        return confirmed or self._list_unidentified()
+
+    def _is_known_master(self, node: int, topology: Topology) -> bool:
+        is_master_address = self.addresses[node] in self._tracker.ip_addresses[:1]
+        return topology.master is not None and (is_master_address or not self.has_several)
+
+    def _list_unidentified(self) -> list[int]:
+        return sorted(set(range(len(self))) - self.roles.keys() - self.ignored)
+
+
 class AddressSearch(MasterSearch):
     """A search whose nodes are the addresses of one host name."""
+
+    nodes: AddressTable
 
     def __init__(
         self,
@@ -63,77 +139,29 @@ class AddressSearch(MasterSearch):
         """Start with the addresses that the previous search found, if any."""
         super().__init__(request, context, now=now, deadline=deadline, once=once)
         first_address, *other_addresses = context.tracker.ip_addresses or ("",)
-        self._addresses = [first_address]  # By node. With "", the transport chooses.
-        self._roles: dict[int, Role | None] = {}  # Of the nodes that have responded.
-        # The nodes that belong to another cluster, or are the IPv6 address of another node.
-        self._ignored_nodes: set[int] = set()
+        self.nodes.addresses[0] = first_address
         self._stalled_nodes: set[int] = set()  # Those whose last request timed out.
         self._add_nodes(other_addresses)
-        if self.relay.known and self.relay.first_choice is not None:
-            self._roles[0] = self.relay.known.sender.role
+        if self.relay.known and self.relay.is_first_choice(0):
+            self.nodes.roles[0] = self.relay.known.sender.role
 
-    @property
-    def _has_several_nodes(self) -> bool:
-        return len(self.nodes) > 1
+    def _create_node_table(self) -> AddressTable:
+        return AddressTable(self.context.tracker)
 
     def _add_nodes(self, ip_addresses: list[str]) -> None:
         for address in ip_addresses:
-            if address not in self._addresses and len(self.nodes) < MAX_SEARCHED_ADDRESSES:
-                self.schedule.add_node(len(self.nodes))
-                self.nodes.append(NodeSearchState())
-                self._addresses.append(address)
+            if address not in self.nodes.addresses and len(self.nodes) < MAX_SEARCHED_ADDRESSES:
+                self.schedule.add_node(self.nodes.add(address))
 
     def adopt_attempt(self, attempt: RequestAttempt) -> None:
         """Take over the first request. Another search may have found a new master since then."""
         node = 0
-        if attempt.pending.ip_address in self._addresses:
-            node = self._addresses.index(attempt.pending.ip_address)
+        if attempt.pending.ip_address in self.nodes.addresses:
+            node = self.nodes.addresses.index(attempt.pending.ip_address)
         super().adopt_attempt(replace(attempt, pending=replace(attempt.pending, node=node)))
 
-    def _get_entry(self, _node: int, /) -> int:
-        return 0
-
-    def _address_request(self, pending: PendingRequest, node: int, /) -> PendingRequest:
-        if not self._has_several_nodes:
-            return pending
-        return replace(pending, node=node, ip_address=self._addresses[node])
-
-    def _is_known_master(self, node: int, topology: Topology) -> bool:
-        is_master_address = self._addresses[node] in self.context.tracker.ip_addresses[:1]
-        return topology.master is not None and (is_master_address or not self._has_several_nodes)
-
-    def _find_named_master(self, problem: ErrorReply, now: float, /) -> int | None:
-        """Identify the master by its role, or else as one of the nodes that do not respond."""
-        if not self._has_several_nodes:
-            return super()._find_named_master(problem, now)
-        if problem.master is None:
-            return None
-        for node, role in self._roles.items():
-            if role is problem.master:
-                return node
-        if sorted(map(is_ipv6, self._addresses)) == [False, True]:
-            return None  # Probably one dual-stack standby, which says nothing about the master.
-        unidentified = self._list_unidentified()
-        for node in unidentified:
-            if not self.nodes[node].failures and not self._has_slow_request(node, now):
-                return None
-        return min(unidentified, default=None)
-
-    def _list_roles(self) -> list[Role | None]:
-        return [self._roles.get(node) for node in range(len(self.nodes))]
-
-    def _list_possible_masters(self) -> list[int]:
-        if not self._has_several_nodes:
-            return []
-        target = self.relay.offer and self.relay.offer.relays_to
-        confirmed = [node for node, role in self._roles.items() if target and role is target.role]
-        return confirmed or self._list_unidentified()
-
-    def _list_unidentified(self) -> list[int]:
-        return sorted(set(range(len(self.nodes))) - self._roles.keys() - self._ignored_nodes)
-
     def _choose_long_poll(self, node: int, now: float) -> LongPoll | None:
-        if (self._has_several_nodes or self.relay.known) and node not in self._roles:
+        if (self.nodes.has_several or self.relay.known) and node not in self.nodes.roles:
             return None  # First find out which server this is.
         return super()._choose_long_poll(node, now)
 
@@ -143,7 +171,7 @@ class AddressSearch(MasterSearch):
         """Also record which address was used, and add the others if it has failed."""
         node = attempt.pending.node
         if event.ip_addresses:
-            self._addresses[node] = event.ip_addresses[0]
+            self.nodes.addresses[node] = event.ip_addresses[0]
         if isinstance(event, RequestFailure) and event.kind is FailureKind.TIMED_OUT:
             self._stalled_nodes.add(node)
         else:
@@ -151,10 +179,10 @@ class AddressSearch(MasterSearch):
         response = super()._handle_attempt_result(attempt, event)
         if isinstance(event, RequestFailure) and event.kind not in FOREIGN_RESPONSE_KINDS:
             self._add_nodes(_select_first_family(event.ip_addresses))
-        if self._has_several_nodes:
+        if self.nodes.has_several:
             if response is not None or not self.context.tracker.ip_addresses:
                 self._store_addresses(event.ip_addresses)
-            if not event.ip_addresses and 0 not in [state.failures for state in self.nodes]:
+            if not event.ip_addresses and self.nodes.have_all_failed:
                 # The network may have changed. Let the transport choose from all addresses again.
                 self.context.tracker.ip_addresses = ()
                 self._add_nodes([""])
@@ -177,27 +205,28 @@ class AddressSearch(MasterSearch):
             self.nodes[node].has_responded = True
             self._discard_foreign_reply(attempt, response, reply)
             return None
-        self._ignored_nodes.discard(node)
+        self.nodes.ignored.discard(node)
         is_duplicate = reply.sender.role in [
             role
-            for other, role in self._roles.items()
+            for other, role in self.nodes.roles.items()
             if other < node and not self.nodes[other].failures
         ]
-        self._roles[node] = reply.sender.role
+        self.nodes.roles[node] = reply.sender.role
         result = super()._handle_reply(attempt, response, reply)
         if result is not None or reply.is_master is None:
             return result
         previous_count = len(self.nodes)
         self._add_nodes(select_triad_addresses(response.ip_addresses))
         added_count = len(self.nodes) - previous_count
-        if is_duplicate and is_ipv6(self._addresses[node]) and not is_ipv6(self._addresses[0]):
+        addresses = self.nodes.addresses
+        if is_duplicate and is_ipv6(addresses[node]) and not is_ipv6(addresses[0]):
             # The same server responds over IPv4.
-            self._ignored_nodes.add(node)
+            self.nodes.ignored.add(node)
             self.schedule.retry_at(node, inf)
             response.discard_connection()
         elif added_count:
             # Let the new nodes have their turns before this one gets a long poll.
-            turn_s = self._relay_stagger_s if reply.sender.relays_to else self._slow_threshold_s
+            turn_s = self.relay.turn_s if reply.sender.relays_to else self._slow_threshold_s
             self.schedule.retry_at(node, response.now + added_count * turn_s)
         return None
 
@@ -214,9 +243,9 @@ class AddressSearch(MasterSearch):
         if has_valid_lease:
             # The transport may have skipped the lease's server because it was slow to connect.
             self._add_nodes(_select_first_family(response.ip_addresses))
-        if not self._has_several_nodes:
+        if not self.nodes.has_several:
             return False
-        self._ignored_nodes.add(node)
+        self.nodes.ignored.add(node)
         # A cluster ID is provisional until the first election.
         if not reply.sender.term:
             return True
@@ -225,8 +254,4 @@ class AddressSearch(MasterSearch):
         failed_nodes = {other for other, state in enumerate(self.nodes) if state.failures}
         if has_valid_lease:
             failed_nodes -= self._stalled_nodes
-        return len(self._ignored_nodes | failed_nodes) < len(self.nodes)
-
-    def _build_failure_result(self, now: float) -> MasterUnavailableResult:
-        result = super()._build_failure_result(now)
-        return replace(result, server_count=1, responding_nodes=min(1, result.responding_nodes))
+        return len(self.nodes.ignored | failed_nodes) < len(self.nodes)

@@ -107,10 +107,10 @@ def search_master(
         event = yield search.next_step(now)
         now = event.now
         result = search.handle_event(event)
-    unfinished_ids = search.list_unfinished_ids()
-    if unfinished_ids:
+    last_step = search.last_step(now)
+    if last_step.cancel:
         # Cancel the leftover requests now, because the caller may keep running indefinitely.
-        yield FlowStep(cancel=unfinished_ids, wake_at=now)
+        yield last_step
     return result
 
 

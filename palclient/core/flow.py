@@ -17,7 +17,7 @@ flow's ``yield``. The flow may send more requests before re-raising, except on G
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator, Iterable, Mapping
 from enum import Enum
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
@@ -116,6 +116,42 @@ class FlowStep(Value):
     cancel: tuple[int, ...] = ()
     wake_at: float | None = None
     route: RequestSender | None = None
+
+
+class FlowStepBuilder:
+    """Collects the requests that the parts of a flow start and cancel in its next step.
+
+    Attributes:
+        next_id: The ID for the next request. All higher ones are also unused.
+    """
+
+    def __init__(self) -> None:
+        self.next_id = 1
+        self._to_start: dict[int, PendingRequest] = {}
+        self._to_cancel: list[int] = []
+
+    def start(self, pending: PendingRequest) -> None:
+        """Send a request in the next step."""
+        self._to_start[pending.id] = pending
+        self.next_id = pending.id + 1
+
+    def cancel(self, request_ids: Iterable[int]) -> None:
+        """Cancel requests in the next step. Those that have not started yet are never sent."""
+        for request_id in request_ids:
+            if self._to_start.pop(request_id, None) is None:
+                self._to_cancel.append(request_id)
+
+    def build(self, wake_at: float | None, route: RequestSender | None = None) -> FlowStep:
+        """Return the step, and begin an empty one."""
+        step = FlowStep(
+            start=tuple(self._to_start.values()),
+            cancel=tuple(self._to_cancel),
+            wake_at=wake_at,
+            route=route,
+        )
+        self._to_start.clear()
+        self._to_cancel.clear()
+        return step
 
 
 class HttpResponse(Value):

@@ -15,10 +15,10 @@ from __future__ import annotations
 
 from math import inf
 
-from palclient.core.flow import HttpResponse, PendingRequest, RequestFailure
+from palclient.core.flow import FlowStepBuilder, HttpResponse, PendingRequest, RequestFailure
 from palclient.core.json_fields import InvalidReplyError
 from palclient.core.lease_timing import MAX_ATTEMPT_TIMEOUT_S
-from palclient.core.protocol import decode, encode
+from palclient.core.protocol import NodeInfo, decode, encode
 from palclient.core.status_request import StatusReply, StatusRequest
 from palclient.core.topology import RollbackCandidate, TopologyTracker, make_observation
 from palclient.models import ROLES, Role
@@ -29,6 +29,55 @@ POLL_INTERVAL_S = 1.0
 
 
 class RollbackDetector:
+    """Runs the polls of one search. A confirmed rollback increases ``Topology.generation``."""
+
+    def __init__(self, tracker: TopologyTracker, step: FlowStepBuilder, deadline: float) -> None:
+        self._tracker = tracker
+        self._step = step
+        self._deadline = deadline
+        self._polls: dict[int, RollbackPoll] = {}  # The latest one for each stale master.
+
+    @property
+    def is_polling(self) -> bool:
+        """Whether a status request is unfinished."""
+        return any(poll.in_flight for poll in self._polls.values())
+
+    @property
+    def has_seen_majority(self) -> bool:
+        """Whether a majority follows a stale master, so that a rollback awaits confirmation."""
+        return any(poll.candidate.majority_seen_at < inf for poll in self._polls.values())
+
+    def check_stale_master(self, entry: int, sender: NodeInfo, now: float) -> None:
+        """Ask whether the nodes follow this SERVERNAME entry, unless they were just polled."""
+        candidate = self._tracker.record_rejected_master(entry, sender)
+        previous = self._polls.get(entry)
+        if now >= self._deadline or (previous is not None and not previous.may_repeat(now)):
+            return
+        if previous is not None:
+            self._step.cancel(previous.in_flight)
+        poll = RollbackPoll(
+            self._tracker, candidate, now=now, deadline=self._deadline, first_id=self._step.next_id
+        )
+        self._polls[entry] = poll
+        for pending in poll.in_flight.values():
+            self._step.start(pending)
+
+    def handle_event(self, event: HttpResponse | RequestFailure) -> bool:
+        """Pass a request's result to its poll; return False if it belongs to none."""
+        for poll in self._polls.values():
+            if event.request_id in poll.in_flight:
+                poll.handle_event(event)
+                return True
+        return False
+
+    def cancel_polls(self) -> None:
+        """Discard all polls, and cancel their requests."""
+        for poll in self._polls.values():
+            self._step.cancel(poll.in_flight)
+        self._polls.clear()
+
+
+class RollbackPoll:
     """One round of status requests that checks whether the cluster follows a stale master.
 
     Attributes:

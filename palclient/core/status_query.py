@@ -37,7 +37,7 @@ from palclient.core.protocol import (
 )
 from palclient.core.relay_probe import RelayProbe
 from palclient.core.routing import MasterUnavailableResult, RequestRoutingContext
-from palclient.core.server_selection import DEADLINE_GRACE_S, NO_RESPONSE_POLL_INTERVAL_S
+from palclient.core.search_limits import DEADLINE_GRACE_S, NO_RESPONSE_POLL_INTERVAL_S
 from palclient.core.servername_check import ServerNameFinding, check_topology, find_main_triad
 from palclient.core.status_request import StatusReply, StatusRequest
 from palclient.core.topology import NodeFailed, Topology, TopologyTracker, make_observation

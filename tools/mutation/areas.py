@@ -33,8 +33,9 @@ PARSER_TESTS = [
     "tests/integration/client/test_ignored_servernames.py",
 ]
 SEARCH_MODULES = """
-    address_search attempt_log attempt_schedule batch_size dispatch long_poll retry rollback routing
-    server_selection servername_check topology
+    address_search attempt_log attempt_schedule attempt_tracker batch_size dispatch failure_summary
+    long_poll node_table relay retry rollback routing search_limits server_selection
+    servername_check topology
 """.split()
 AREAS = {
     "seats": Area(

@@ -5,7 +5,7 @@ from math import inf
 import pytest
 
 from palclient.core.lease_timing import MAX_ATTEMPT_TIMEOUT_S
-from palclient.core.rollback import CONFIRMATION_PERIOD_S, POLL_INTERVAL_S, RollbackDetector
+from palclient.core.rollback import CONFIRMATION_PERIOD_S, POLL_INTERVAL_S, RollbackPoll
 from palclient.core.topology import NodeFailed
 from palclient.errors import SeatsTaken, TriadUnavailable
 from palclient.models import Role
@@ -195,7 +195,7 @@ def start_status_poll(tracker, *, now, majority_seen_at=inf):
     """Start asking all nodes whether they follow the secondary as master in the outdated term 3."""
     candidate = tracker.record_rejected_master(1, make_node_info(term=3, role=Role.SECONDARY))
     candidate.majority_seen_at = majority_seen_at
-    return RollbackDetector(tracker, candidate, now=now, deadline=inf, first_id=5)
+    return RollbackPoll(tracker, candidate, now=now, deadline=inf, first_id=5)
 
 
 def test_status_poll_has_consecutive_request_ids_and_bounded_timeout():

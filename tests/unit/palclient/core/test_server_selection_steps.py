@@ -8,7 +8,7 @@ import pytest
 from palclient.core.flow import FailureKind
 from palclient.core.protocol import MAX_IDS, RenewRequest
 from palclient.core.retry import RetryPolicy
-from palclient.core.server_selection import (
+from palclient.core.search_limits import (
     CONFIG_CHECKS_PER_TIMEOUT,
     DEADLINE_GRACE_S,
     MIN_STAGGERED_STARTS,
