@@ -180,5 +180,6 @@ def relay_warnings(cluster: ClusterState) -> Iterator[str]:
         yield (
             f"Some clients do not reach the master, {master.name}, and are being relayed by a"
             " standby. Check the master's firewall and TLS certificate, and that SERVERNAME lists"
-            " all three servers. The master's log names the clients."
+            " all three servers. A load balancer should route all requests to the master. The"
+            " master's log names the clients."
         )
