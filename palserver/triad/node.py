@@ -204,6 +204,7 @@ class TriadNode(LicenseServerNode):
         header = None if self.master else parse_relay_header(raw.headers)
         if header is None:
             return self.handle_call(call)
+        self.store.on_relay_request(header.term)
         # A client that lists one server does not wait for the master to be replaced. Hold its
         # request only briefly, because a load balancer may send its retry to the master.
         lists_master = call.after_term >= header.term

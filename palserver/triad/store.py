@@ -211,8 +211,13 @@ class EtcdStore:
         """
         if self.view().master:
             self._rollback_detector.inspect_request(
-                call, self.cluster.lineage, is_master=self.is_master()
+                call, self.cluster.lineage.last_write.term, is_master=self.is_master()
             )
+
+    def on_relay_request(self, term: int) -> None:
+        """Check the term in which a client asks for a relay for signs of a rollback."""
+        if self.view().master:
+            self._rollback_detector.record_client_term(term)
 
     def record_contact(self, call: ClientCall) -> None:
         """Record a request as evidence that clients can reach this server."""
@@ -344,11 +349,14 @@ class EtcdStore:
 
     async def _refresh_cluster_state(self) -> None:
         """Read the cluster state from etcd, and pass it to the monitors and the elector."""
-        # Capture this first. The replica may advance while the response is in flight, which would
-        # look as if etcd had lost a write.
+        # Capture these first. The replica or a client may advance while the response is in flight,
+        # which would look as if etcd had lost a write.
         local_write = self._replica.lineage.last_write
+        suspected_term = self._rollback_detector.suspected_term
         started_at = clock.elapsed_s()
         cluster = await self.session.read_cluster_state(self.local)
+        if cluster.lineage.contains(local_write):  # Otherwise, a repair will raise the term.
+            self._rollback_detector.verify(suspected_term, cluster.lineage)
         self.etcd_health.record_latency(clock.elapsed_s() - started_at)
         self.clock_exchange.update_offsets(started_at)
         self.handover.update(

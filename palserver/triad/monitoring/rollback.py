@@ -5,7 +5,11 @@ wrong. Running clients remember a higher term, and reject the master as stale fo
 (`palclient.core.rollback`), or indefinitely before release 0.7.0.
 
 Their requests reveal this. A client that saw the last master fail sends that master's term in the
-``After-Term`` header. Any other client keeps retrying the same renewal.
+``After-Term`` header, and a relayed client sends its term in ``Relay``. Any other client keeps
+retrying the same renewal on the master.
+
+A client may also just have heard of an election before this server. So a request only raises a
+suspicion, and the next read from etcd, which includes every earlier election, decides.
 """
 
 from __future__ import annotations
@@ -26,10 +30,10 @@ WINDOW_S = 15.0
 MAX_TRACKED_CHECKOUTS = 20_000
 
 _ROLLBACK_WARNING = (
-    "Clients have rejected the master as outdated within the last day. This happens when all three"
-    " machines are reverted to snapshots. Clients running 0.7.0 or later recover automatically,"
-    " except behind a load balancer. For other clients, stop all three servers, delete the etcd"
-    " subdirectory of each state directory (or, with --etcd, the triad's keys), and restart them."
+    "Clients have rejected the master as outdated within the last day. Those running 0.7.0 or later"
+    " recover automatically, except behind a load balancer or a relay. Restart the others. Only if"
+    " all three machines were reverted to snapshots, you can rebuild etcd instead: see"
+    ' "Restore a triad" in the manual.'
 )
 
 
@@ -38,49 +42,56 @@ class SnapshotRollbackDetector:
 
     ``local_lineage`` describes the local copy at startup. Requests are ignored while the triad's
     cluster ID differs from that copy's, and for a day after etcd was rebuilt.
+
+    Attributes:
+        suspected_term: The highest term that clients seem to know, until it is verified, or 0.
     """
 
     def __init__(self, local_lineage: SeatTableLineage) -> None:
+        self.suspected_term = 0
         self._startup_cluster_id = local_lineage.meta.cluster
         self._startup_repaired_s = local_lineage.meta.repaired_s
         self._renewal_counts = Counter[str]()
         self._window_started_at = LONG_AGO
         self._detected_at = LONG_AGO
 
-    def inspect_request(
-        self, call: ClientCall, lineage: SeatTableLineage, *, is_master: bool
-    ) -> None:
-        """Detect from a client's request that the servers were restored to an older state.
+    def record_client_term(self, term: int) -> None:
+        """Record a term that a client has seen."""
+        self.suspected_term = max(self.suspected_term, term)
 
-        Clients ignore a master whose term is below the highest they have seen. So after a rollback,
-        they either ask for a term that does not exist yet (``after_term``), or keep retrying one
-        renewal. Called only for clients that search for a master although one is serving.
-        """
-        # After a cluster is replaced or merged, clients still report the previous cluster's terms.
-        is_new_cluster = lineage.meta.cluster != self._startup_cluster_id
-        if is_new_cluster or clock.wall_s() < lineage.meta.merged_s + ALERT_RETENTION_S:
-            return
-        # A repair of etcd raises the term above any that clients know. It also takes several quick
-        # elections, during which clients retry and may learn of a term before this server does.
-        repaired_s = lineage.meta.repaired_s
-        is_repaired_since_startup = repaired_s != self._startup_repaired_s
-        if is_repaired_since_startup and clock.wall_s() < repaired_s + ALERT_RETENTION_S:
+    def inspect_request(self, call: ClientCall, current_term: int, *, is_master: bool) -> None:
+        """Inspect the request of a client that searches for a master although one is serving."""
+        self.record_client_term(call.after_term)
+        # A client that retries on a standby may only be unable to reach the master.
+        if not (is_master and isinstance(call.request, Renew) and call.request.ids):
             return
         now = clock.elapsed_s()
         has_window_expired = now > self._window_started_at + WINDOW_S
         if has_window_expired or len(self._renewal_counts) > MAX_TRACKED_CHECKOUTS:
             self._renewal_counts = Counter()
             self._window_started_at = now
-        current_term = lineage.last_write.term
-        if call.after_term > current_term:
-            self._detected_at = now
-        elif call.after_term == current_term and not is_master:
-            return  # The client is retrying on a standby because it cannot reach the master.
-        elif isinstance(call.request, Renew) and call.request.ids:
-            checkout_id = call.request.ids[0]
-            self._renewal_counts[checkout_id] += 1
-            if self._renewal_counts[checkout_id] >= RETRY_THRESHOLD:
-                self._detected_at = now
+        checkout_id = call.request.ids[0]
+        self._renewal_counts[checkout_id] += 1
+        if self._renewal_counts[checkout_id] >= RETRY_THRESHOLD:
+            self.record_client_term(current_term + 1)
+
+    def verify(self, suspected_term: int, lineage: SeatTableLineage) -> None:
+        """Compare a read from etcd with the ``suspected_term`` from before that read began."""
+        if suspected_term == self.suspected_term:
+            self.suspected_term = 0
+        if suspected_term <= lineage.last_write.term:
+            return
+        # After a cluster is replaced or merged, clients still report the previous cluster's terms.
+        is_new_cluster = lineage.meta.cluster != self._startup_cluster_id
+        if is_new_cluster or clock.wall_s() < lineage.meta.merged_s + ALERT_RETENTION_S:
+            return
+        # A repair of etcd raises the term above any that clients know. It also takes several quick
+        # elections, during which clients retry.
+        repaired_s = lineage.meta.repaired_s
+        is_repaired_since_startup = repaired_s != self._startup_repaired_s
+        if is_repaired_since_startup and clock.wall_s() < repaired_s + ALERT_RETENTION_S:
+            return
+        self._detected_at = clock.elapsed_s()
 
     def warnings(self) -> Iterator[str]:
         """Yield a warning if a client has rejected the master as stale within the last day."""

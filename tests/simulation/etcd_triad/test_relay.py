@@ -14,6 +14,7 @@ from palclient.core.status_query import fetch_status
 from palclient.core.ttl_check import check_ttl_flow
 from palclient.errors import CheckoutTimeout, SeatsTaken
 from palclient.events import Lost, MasterChanged
+from palclient.values import replace as replace_value
 from palserver.triad.messaging.messages import RelayedResponse, encode_message
 from tests.simulation.engine.history import FEATURE
 from tests.simulation.etcd_triad import sites, triad_control
@@ -215,6 +216,19 @@ def test_forgotten_connection_to_relay_is_replaced(triad, servers):
     client = triad.add_holder(servers, primary=DROP, secondary=DROP)
     client.forget_connections()
     assert 1 < triad.time_checkout_s(client) < 3
+
+
+def test_relayed_client_of_later_term_shows_rollback(triad):
+    triad.tertiary.crash()  # Only a server that started from a stored table can be reverted.
+    triad_control.start_server(triad.tertiary)
+    triad.advance(5)
+    client = triad.add_client(["tertiary"])
+    assert triad.checkout(client, count=SEATS + 1)
+    topology = client.tracker.topology
+    relay = replace_value(topology.relay, sender=replace_value(topology.relay.sender, term=9))
+    client.tracker.topology = replace_value(topology, term=9, relay=relay)
+    assert triad.checkout(client, timeout_s=3)
+    assert "snapshots" in " ".join(triad_control.get_warnings(triad.tertiary))
 
 
 def test_lost_message_is_sent_again(triad):

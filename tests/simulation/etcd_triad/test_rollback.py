@@ -12,6 +12,7 @@ from tests.simulation.etcd_triad.triad_control import (
     HEALTHY_STATES,
     advance,
     get_status,
+    get_warnings,
     run_until,
     running_triad,
     server_states,
@@ -94,6 +95,7 @@ def test_leases_recover_after_all_three_disks_are_reverted(history, tmp_path, fa
     assert pre_snapshot_client.valid_seats() == 1
     assert post_snapshot_client.valid_seats() == 1
     assert master.node.seats_in_use(FEATURE) == 2
+    assert "snapshots" in " ".join(get_warnings(master))
     # The checker records "false rollback" whenever a client accepts a lower term. That is only
     # necessary if the rollback undid several failovers.
     violated = {violation.checker for violation in history.checks.violations}

@@ -333,6 +333,38 @@ def test_search_for_later_term_shows_rollback_only_while_there_is_master(
     assert ("snapshots" in standby.warnings) is is_warned
 
 
+def test_restore_of_etcd_alone_is_no_rollback(unstarted):
+    unstarted.write(table_lineage(5).to_rows())
+    standby = unstarted.start()
+    standby.store.on_master_search(ClientCall(request=Status(), after_term=5))
+    standby.etcd.watches.clear()
+    standby.write(table_lineage(1).to_rows())
+    standby.poll()
+    assert standby.record.has_lost_write
+    assert "snapshots" not in standby.warnings
+
+
+@pytest.mark.parametrize("etcd_term, is_warned", [(1, True), (2, False)])
+def test_term_of_client_is_only_compared_with_later_read(standby, etcd_term, is_warned):
+    standby.write(table_lineage(1).to_rows())  # The cluster ID from startup.
+    session = standby.store.session
+
+    async def read_slowly(local):
+        del session.read_cluster_state
+        cluster = await session.read_cluster_state(local)
+        await asyncio.sleep(0.5)
+        return cluster
+
+    session.read_cluster_state = read_slowly
+    standby.poll()
+    if etcd_term > 1:
+        lineage = standby.store.cluster.lineage
+        standby.write(lineage.with_new_term(2, "abc", 0, lineage.meta).to_rows())
+    standby.store.on_master_search(ClientCall(request=Status(), after_term=2))
+    standby.advance(2)
+    assert ("snapshots" in standby.warnings) is is_warned
+
+
 @pytest.mark.parametrize(
     "finding, is_withheld",
     [("unrelated", True), ("serving_standalone", False), ("suspended_standalone", False)],

@@ -21,14 +21,15 @@ def make_lineage(repaired_s):
 
 
 def warns_after_retries(at_startup, current, after_term):
-    """Return whether a standby suspects a rollback after a client keeps asking for a later term.
+    """Return whether a master reports a rollback after a client keeps asking for a later term.
 
     ``at_startup`` and ``current`` are the seat table's lineage at those two times.
     """
     detector = SnapshotRollbackDetector(at_startup)
     call = ClientCall(token=1, request=Renew(ids=("a",)), park_s=1, after_term=after_term)
     for _ in range(RETRY_THRESHOLD):
-        detector.inspect_request(call, current, is_master=False)
+        detector.inspect_request(call, TERM, is_master=True)
+    detector.verify(detector.suspected_term, current)
     return any(detector.warnings())
 
 
@@ -72,10 +73,11 @@ def detector(monkeypatch):
     return SnapshotRollbackDetector(table_lineage(TERM))
 
 
-def warns_after(detector, requests, *, after_term=TERM, is_master=True):
+def warns_after(detector, requests, *, after_term=TERM, is_master=True, etcd_term=TERM):
     for request in requests:
         call = ClientCall(request=request, after_term=after_term)
-        detector.inspect_request(call, table_lineage(TERM), is_master=is_master)
+        detector.inspect_request(call, TERM, is_master=is_master)
+    detector.verify(detector.suspected_term, table_lineage(etcd_term))
     return any(detector.warnings())
 
 
@@ -109,4 +111,16 @@ def test_retry_counts_are_cleared_when_too_many_checkouts_are_tracked(detector, 
 def test_one_request_for_later_term_warns_for_limited_time(detector, monkeypatch):
     assert warns_after(detector, [RENEWAL], after_term=TERM + 1)
     monkeypatch.setattr(clock, "elapsed_s", lambda: ALERT_RETENTION_S + 1)
-    assert not any(detector.warnings())
+    assert not warns_after(detector, [])
+
+
+@each_symptom
+@pytest.mark.parametrize("is_master", [False, True], ids=["lagging standby", "deposed master"])
+def test_election_that_client_heard_of_first_is_no_rollback(detector, after_term, is_master):
+    assert not warns_after(
+        detector, RETRIES, after_term=after_term, is_master=is_master, etcd_term=TERM + 1
+    )
+
+
+def test_client_that_only_reaches_standby_after_failover_shows_no_rollback(detector):
+    assert not warns_after(detector, RETRIES, after_term=TERM - 1, is_master=False)
