@@ -293,9 +293,16 @@ class TriadCommandHandler(AdminCommandHandler):
     async def _wait_for_peer_digests(self, responses: Mapping[str, Mapping[str, Any]]) -> None:
         """Wait briefly for the peers' new digests to reach etcd, to avoid a mismatch warning."""
         expected = {response["result"]["digests"] for response in responses.values() if response}
+
+        def has_settled() -> bool:
+            cluster = self._node.store.cluster
+            # The responses omit the digest of the signing license, which can change on its own.
+            has_mismatch = any(map(cluster.has_signing_mismatch, cluster.peers))
+            return expected == {peer.digests for peer in cluster.peers} and not has_mismatch
+
         with suppress(TimeoutError):
             async with asyncio.timeout(DIGEST_SYNC_TIMEOUT_S):
-                while expected != {peer.digests for peer in self._node.store.cluster.peers}:  # noqa: ASYNC110
+                while not has_settled():  # noqa: ASYNC110
                     await asyncio.sleep(RELAY_POLL_INTERVAL_S)
 
     async def _run_on_peers(

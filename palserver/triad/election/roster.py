@@ -299,6 +299,18 @@ class ClusterState:
             return differing_parts(self.local.served_digests, other.served_digests)
         return differing_parts(self.local.digests, other.digests)
 
+    def has_signing_mismatch(self, other: PublishedServerInfo) -> bool:
+        """Whether licenses that otherwise match keep two servers from relaying checkouts.
+
+        A server without a key reports that itself.
+        """
+        local = self.local
+        if not all(info.can_relay and info.signing_license for info in (local, other)):
+            return False
+        has_same_seats = {"servers", "licenses"}.isdisjoint(self._compare_digests(other))
+        is_equivalent = has_same_seats and local.servers == other.servers
+        return is_equivalent and local.signing_license != other.signing_license
+
     def mismatch_warnings(self) -> Iterator[str]:
         """Yield a warning for each configuration conflict with another running server."""
         if self.has_foreign_table:
@@ -316,6 +328,12 @@ class ClusterState:
                 yield (
                     f"The files differ: {other.name} has {differences}."
                     " Copy the same files to all three servers, and run `palserver reread`."
+                )
+            if self.has_signing_mismatch(other):
+                yield (
+                    f"Checkouts cannot be relayed to or from {other.name}, because its license"
+                    " lines differ in order or text. Give all three servers the same license files,"
+                    " with the same names and in the same order, and run `palserver reread`."
                 )
             if access_keys_differ(self.local.digests, other.digests):
                 yield (

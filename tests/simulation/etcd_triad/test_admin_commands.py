@@ -1,7 +1,7 @@
 """Any server of a triad accepts admin commands on behalf of all three."""
 
 import asyncio
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -16,6 +16,7 @@ from palserver.triad.admin import commands
 from tests.simulation.engine.history import FEATURE
 from tests.simulation.etcd_triad.triad_control import (
     advance,
+    get_warnings,
     run_until,
     running_triad,
     server_states,
@@ -290,6 +291,17 @@ def test_reread_waits_for_peer_that_is_slow_to_publish_its_digests(triad):
     for server in triad.nodes:
         server.node.store.request_poll = lambda: None
     assert not any("differ" in text for text in execute(triad.nodes[0], "reread")["warnings"])
+
+
+def test_reread_that_ends_signing_mismatch_does_not_report_it(triad):
+    for server in triad.nodes:
+        store = server.node.store
+        store.local = replace(store.local, signing_license=server.name)
+    triad.world.advance(2)
+    assert any("same names" in text for text in get_warnings(triad.nodes[0]))
+    for server in triad.nodes:
+        server.node.store.request_poll = lambda: None
+    assert not any("same names" in text for text in execute(triad.nodes[0], "reread")["warnings"])
 
 
 def test_reread_that_peer_rejects_fails_unless_forced(triad):

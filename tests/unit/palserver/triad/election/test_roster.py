@@ -159,3 +159,24 @@ def test_each_configuration_conflict_causes_one_warning(others, owners, keyword)
     local = server_info("a", digests="1 2 3", served_digests="1 4 3")
     [warning] = cluster_state(local, *others, lineage=table_lineage(1, owners)).mismatch_warnings()
     assert keyword in warning
+
+
+@pytest.mark.parametrize(
+    "changes, is_warned",
+    [
+        ({}, True),
+        ({"served_digests": "1 2 options"}, True),
+        ({"served_digests": "1 licenses 3"}, False),
+        ({"served_digests": "servers 2 3"}, False),
+        ({"servers": "bac"}, False),
+        ({"signing_license": "original"}, False),
+        ({"signing_license": ""}, False),
+        ({"can_relay": False}, False),
+    ],
+)
+def test_relaying_servers_warn_if_only_signing_license_differs(changes, is_warned):
+    fields = {"served_digests": "1 2 3", "can_relay": True, "signing_license": "original"}
+    first = server_info("a", **fields)
+    second = server_info("b", **fields | {"signing_license": "reordered"} | changes)
+    for cluster in cluster_state(first, second), cluster_state(second, first):
+        assert ("same names" in " ".join(cluster.mismatch_warnings())) is is_warned
