@@ -264,7 +264,7 @@ class TriadNode(LicenseServerNode):
         ttl_s = max(self.config.ttl_s, self.adaptive_ttl.extended_ttl_s)
         self.store.relayed_clients.review(ttl_s, now)
         self.plaintext_clients.expire_relayed(ttl_s)
-        self._forwarder.throttle.prune(now)
+        self._forwarder.tick(now)
         await super().tick()
 
     def held_checkouts(self) -> Iterable[SeatRecord]:

@@ -11,16 +11,17 @@ import asyncio
 import zlib
 from collections import deque
 from collections.abc import Callable
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from itertools import count
 
 from palserver import clock
 from palserver.model.timing import MIN_TOMBSTONE_LIFETIME_S, NEVER
-from palserver.triad.election.roster import ClusterState
+from palserver.triad.election.roster import ClusterState, PublishedServerInfo
 from palserver.triad.election.session import EtcdSession, get_inbox_prefix
 from palserver.triad.etcd.background_loop import RepeatingTask
 from palserver.triad.etcd.client import EtcdClient, EtcdError, KeyValue
 from palserver.triad.etcd.gateway import cancel_and_wait
+from palserver.triad.messaging.failure_log import RelayFailureLog
 from palserver.triad.messaging.messages import (
     BatchHeader,
     RelayedRequest,
@@ -39,6 +40,13 @@ BATCH_OVERHEAD_BYTES = 250
 AGE_MARGIN_S = 2.0
 """A batch is accepted for the failover time plus this long, which is five seconds by default."""
 
+_WRITE_FAILED = "Cannot write relayed messages to etcd: %s. Run `palclient doctor`."
+_TOO_OLD = "Dropped relayed messages from %s that arrived too late. Check the load on etcd."
+_UNREADABLE = (
+    "Cannot read a batch of relayed messages from %s: %s. Run the same palserver release on all"
+    " three servers."
+)
+
 
 class RelayChannel:
     """One server's end of the connections between the master and its standbys.
@@ -47,6 +55,7 @@ class RelayChannel:
         on_request: Called on the master with the sender's ID and its request.
         on_response: Called on a standby with the master's response and its size in bytes.
         on_batch: Called for each batch that is sent or accepted.
+        failures: Logs lost messages, and exceptions from these callbacks.
     """
 
     def __init__(
@@ -55,6 +64,7 @@ class RelayChannel:
         self.on_request: Callable[[str, RelayedRequest], None] = lambda *_: None
         self.on_response: Callable[[RelayedResponse, int], None] = lambda *_: None
         self.on_batch: Callable[[], None] = lambda: None
+        self.failures = RelayFailureLog()
         self.watch = RepeatingTask(self._watch_inbox)
         self._etcd = etcd
         self._session = session
@@ -115,15 +125,19 @@ class RelayChannel:
         session = self._session
         outbox, _ = self._outboxes[recipient, token]
         key = get_inbox_prefix(recipient) + self._get_cluster().local.server
-        # The standby repeats a request that gets no response.
-        with suppress(EtcdError):
+        try:
             while outbox and session.lease_id:
                 header = BatchHeader(token, next(self._sequence), session.revision)
                 batch = bytearray(encode_message(header))
                 while outbox and len(batch) < MAX_BATCH_BYTES:
                     batch += outbox.popleft()
-                self.on_batch()
+                with self.failures.catch_errors("batch"):
+                    self.on_batch()
                 await etcd.transact([etcd.put_op(key, bytes(batch), session.lease_id)])
+        except EtcdError as error:
+            # The standby repeats a request that gets no response.
+            if token == self._get_cluster().lineage.last_write.token:
+                self.failures.warn_unless_failover(_WRITE_FAILED, str(error))
         del self._outboxes[recipient, token]
 
     async def _watch_inbox(self) -> None:
@@ -134,27 +148,42 @@ class RelayChannel:
                 self._watched_revision = entries[-1].mod_revision
                 self._behind_since = NEVER
                 for entry in entries:
-                    # Skip a deleted key, and a value that this release cannot read.
-                    with suppress(ValueError, TypeError, zlib.error):
-                        self._receive_batch(entry.key.removeprefix(prefix), entry)
+                    self._receive_entry(entry.key.removeprefix(prefix), entry)
 
-    def _receive_batch(self, sender: str, entry: KeyValue) -> None:
+    def _receive_entry(self, sender: str, entry: KeyValue) -> None:
+        peer = next((peer for peer in self._get_cluster().peers if peer.server == sender), None)
+        is_deleted = not entry.create_revision
+        if peer is None or is_deleted:
+            return
+        try:
+            self._receive_batch(peer, entry)
+        except (ValueError, TypeError, zlib.error) as error:
+            self.failures.warn(_UNREADABLE, peer.name, error)
+
+    def _receive_batch(self, peer: PublishedServerInfo, entry: KeyValue) -> None:
         """Deliver a peer's requests on the master, or the master's responses on a standby."""
         cluster = self._get_cluster()
-        if all(peer.server != sender for peer in cluster.peers):
-            return
+        sender = peer.server
         (first, _), *messages = split_batch(entry.value)
         header = decode_message(BatchHeader, first)
-        if header.token != cluster.lineage.last_write.token or header.revision < self._min_revision:
+        if header.token != cluster.lineage.last_write.token:
+            return
+        if header.revision < self._min_revision:
+            self.failures.warn_unless_failover(_TOO_OLD, peer.name)
             return
         # etcd may execute a hedged write several times.
         last_lease, last_seq = self._last_batches.get(sender, (0, 0))
         if entry.lease == last_lease and header.seq <= last_seq:
             return
         self._last_batches[sender] = entry.lease, header.seq
-        self.on_batch()
+        with self.failures.catch_errors("batch"):
+            self.on_batch()
         for data, size_bytes in messages:
             if cluster.master == cluster.local.server:
-                self.on_request(sender, decode_message(RelayedRequest, data))
+                request = decode_message(RelayedRequest, data)
+                with self.failures.catch_errors("request"):
+                    self.on_request(sender, request)
             elif cluster.master == sender:
-                self.on_response(decode_message(RelayedResponse, data), size_bytes)
+                response = decode_message(RelayedResponse, data)
+                with self.failures.catch_errors("response"):
+                    self.on_response(response, size_bytes)

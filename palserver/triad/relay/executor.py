@@ -31,6 +31,12 @@ MAX_RUNNING = 8 * MAX_IN_FLIGHT
 
 TOO_LARGE = problem_response("too-large", "The response is too large to relay.")
 
+_OVERLOADED = "Dropped a relayed request, because %d are already running. Check this server's load."
+_INVALID = (
+    "Cannot decode a relayed request: %r. Run the same palserver release on all three servers."
+)
+_OTHER_LICENSE = "Dropped a relayed checkout, because a license changed while it was being relayed."
+
 
 class RelayExecutor:
     """Runs the requests that standbys relay to ``node``, and sends the responses back."""
@@ -38,6 +44,7 @@ class RelayExecutor:
     def __init__(self, node: LicenseServerNode, store: EtcdStore) -> None:
         self._node = node
         self._store = store
+        self._failures = store.relay_channel.failures
         self._running: dict[str, asyncio.Task[None]] = {}
         self._denials = RecentDenials()
         store.relay_channel.on_request = self._on_request
@@ -50,11 +57,20 @@ class RelayExecutor:
 
     def _on_request(self, sender: str, message: RelayedRequest) -> None:
         master = self._node.master
-        can_start = message.id not in self._running and len(self._running) < MAX_RUNNING
-        if master and can_start and self._store.local.can_relay:
-            task = asyncio.create_task(self._execute(sender, message, master))
-            self._running[message.id] = task
-            task.add_done_callback(lambda _: self._running.pop(message.id))
+        if not master or not self._store.local.can_relay or message.id in self._running:
+            return
+        if len(self._running) >= MAX_RUNNING:
+            self._failures.warn(_OVERLOADED, MAX_RUNNING)
+            return
+        task = asyncio.create_task(self._execute(sender, message, master))
+        self._running[message.id] = task
+        task.add_done_callback(partial(self._on_done, message.id))
+
+    def _on_done(self, message_id: str, task: asyncio.Task[None]) -> None:
+        del self._running[message_id]
+        if not task.cancelled():
+            with self._failures.catch_errors("request"):
+                task.result()
 
     async def _execute(
         self, sender: str, message: RelayedRequest, master: MasterRequestProcessor
@@ -68,7 +84,8 @@ class RelayExecutor:
                 body=message.body.encode("latin-1"),
                 address=message.address,
             )
-        except codec.Refused:
+        except codec.Refused as error:
+            self._failures.warn(_INVALID, str(error))
             return
         received_at = clock.elapsed_s()
         response = await self._node.admission.run_admitted(
@@ -93,8 +110,10 @@ class RelayExecutor:
         record_client_request(future.get_loop())
         node.update_active_license_lines()
         is_other_license = message.signing_license != self._store.local.signing_license
-        is_valid = not (is_other_license and isinstance(request, Checkout))
-        if node.master is not master or not is_valid or isinstance(request, Status):
+        if node.master is not master or isinstance(request, Status):
+            future.set_result(NOT_COMMITTED)
+        elif isinstance(request, Checkout) and is_other_license:
+            self._failures.warn(_OTHER_LICENSE)
             future.set_result(NOT_COMMITTED)
         elif isinstance(request, Checkout | Usage) and not self._is_authorized(message):
             future.set_result(node.deny_access(call, has_key=bool(message.key_proof)))

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import secrets
 
 from palserver import clock
 from palserver.licensing.tracking.queue import QUEUED_PREFIX
 from palserver.model.problems import ApiResponse
-from palserver.model.requests import Checkout, Renew, Request, Return, Usage
+from palserver.model.requests import Checkout, Renew, Request, Return, Status, Usage
 from palserver.model.timing import LONG_AGO
 from palserver.node.master import ResponseFuture
 from palserver.triad.election.roster import PublishedServerInfo
@@ -31,6 +32,22 @@ LATE_AFTER_S = 1.0
 THROTTLE_RETRY_S = 0.05
 
 _IDENTITY_FIELDS = frozenset({"node", "role", "cluster", "license"})
+
+_ETCD_FULL = "Cannot relay requests to %s, because etcd is full. Run `palclient doctor`."
+_OTHER_LICENSE = (
+    "Cannot relay a request to %s, because the two servers do not sign with the same license. Run"
+    " `palclient status`, and see its warnings."
+)
+_NO_RESPONSE = (
+    "The master, %s, did not respond to a relayed request from %s in time. Check its log, and the"
+    " load on it and on etcd."
+)
+_THROTTLED = (
+    "Cannot relay a request to %s, because the limits on relaying are reached. Let clients such as"
+    " %s reach the master directly."
+)
+
+log = logging.getLogger("palserver")
 
 
 def may_sign_for(
@@ -57,6 +74,7 @@ class PendingRelay:
         lists_master: See `RelayedRequest`.
         signing_license: This server's when the request arrived. The master compares it.
         late_at: From when the client may be reported as stranded.
+        due_at: When the client's delay ends.
         slots: How many of the throttle's slots it holds.
         timer: Queues the request, first after the client's delay and then if no response arrives.
     """
@@ -81,6 +99,7 @@ class PendingRelay:
         self.signing_license = signing_license
         self.id = secrets.token_hex(8)
         self.received_at = clock.elapsed_s()
+        self.due_at = self.received_at + header.delay_s
         self.late_at = LONG_AGO
         self.send_count = 0
         self.slots = 0
@@ -102,23 +121,56 @@ class RequestForwarder:
         self.relayed_count = 0
         self._sent: dict[str, PendingRelay] = {}
         self._throttle_timer: asyncio.Handle | None = None
+        self._failures = store.relay_channel.failures
+        self._disabled_reason = ""
         store.relay_channel.on_response = self._on_response
         store.relay_channel.on_batch = self._on_batch
+
+    def tick(self, now: float) -> None:
+        """Do periodic maintenance."""
+        self.throttle.prune(now)
+        self._failures.review(self._store.view())
+        self._log_availability()
+
+    def _log_availability(self) -> None:
+        """Log when a setting or an older master turns relaying off, and when that ends."""
+        store = self._store
+        master = store.cluster.master_info
+        if not store.local.can_relay:
+            reason = "this server has no-relay set"
+        elif master is None:
+            return
+        elif master.can_relay or master is store.cluster.local:
+            reason = ""
+        else:
+            reason = f"the master, {master.name}, has no-relay set or runs an older palserver"
+        if reason != self._disabled_reason:
+            self._disabled_reason = reason
+            log.info("Relaying is %s.", f"off, because {reason}" if reason else "on again")
 
     def find_master(
         self, request: Request, headers: Headers, term: int
     ) -> PublishedServerInfo | None:
-        """Return the master of ``term`` if this server can relay the request to it."""
+        """Return the master of ``term`` if this server can relay the request to it.
+
+        Logs a fault that prevents this, unless the request only asks for the status.
+        """
         store = self._store
         view = store.view()
         if not (store.local.can_relay and view.master and view.term == term):
             return None
         master = store.cluster.master_info
-        if master is None or master is store.cluster.local:
+        if master is None or master is store.cluster.local or not master.can_relay:
             return None
-        if not master.can_relay or store.etcd_health.is_full:
-            return None
-        return master if may_sign_for(store.local, master, request, headers) else None
+        if store.etcd_health.is_full:
+            cause = _ETCD_FULL
+        elif not may_sign_for(store.local, master, request, headers):
+            cause = _OTHER_LICENSE
+        else:
+            return master
+        if not isinstance(request, Status):
+            self._failures.warn(cause, master.name)
+        return None
 
     def build_offer(self, request: Request, headers: Headers, term: int) -> dict[str, object]:
         """Return the response field that names the master, if the request can be relayed to it."""
@@ -145,7 +197,7 @@ class RequestForwarder:
             signing_license=self._store.local.signing_license,
         )
         if self.find_master(request, raw.headers, header.term):
-            relay.late_at = relay.received_at + header.delay_s + LATE_AFTER_S
+            relay.late_at = relay.due_at + LATE_AFTER_S
         self.relays[future] = relay
         relay.timer = future.get_loop().call_later(header.delay_s, self._enqueue, relay)
         future.add_done_callback(self._on_long_poll_done)
@@ -155,7 +207,13 @@ class RequestForwarder:
         relay = self.relays.get(future)
         return relay is None or (relay.lists_master and now >= relay.late_at)
 
+    def _report_delay(self, relay: PendingRelay, cause: str) -> None:
+        if master := self.find_master(relay.request, relay.raw.headers, relay.term):
+            self._failures.warn_unless_failover(cause, master.name, relay.raw.address)
+
     def _enqueue(self, relay: PendingRelay) -> None:
+        if relay.slots:
+            self._report_delay(relay, _NO_RESPONSE)
         self._release(relay)
         if not relay.future.done():
             self.throttle.enqueue(relay, relay.raw.address, is_held=self._is_held(relay.request))
@@ -228,13 +286,18 @@ class RequestForwarder:
             if relay.send_count > 1 and response.status >= 400:
                 body["may_have_acted"] = True  # Another copy may still be granted.
             self.relayed_count += 1
+            self.throttle.discard(relay, relay.raw.address)  # A resend may be queued.
             relay.future.set_result(ApiResponse(status=response.status, body=body))
         self._release(relay)
         self._send_admitted()
 
     def _on_long_poll_done(self, future: ResponseFuture) -> None:
         relay = self.relays.pop(future)
-        self.throttle.discard(relay, relay.raw.address)
+        was_queued = self.throttle.discard(relay, relay.raw.address)
+        # A client that leaves sooner has usually been served by another server.
+        has_waited = not future.cancelled() or clock.elapsed_s() > relay.due_at + LATE_AFTER_S
+        if has_waited and (was_queued or relay.slots):
+            self._report_delay(relay, _THROTTLED if was_queued else _NO_RESPONSE)
         # A request in flight keeps its slots, or a client could evade the limits by disconnecting.
         if not relay.slots:
             self._release(relay)

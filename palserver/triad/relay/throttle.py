@@ -66,13 +66,15 @@ class RelayThrottle(Generic[Ticket]):
         """Queue a request behind the others from its address."""
         self._lanes[is_held].setdefault(address, OrderedDict())[ticket] = None
 
-    def discard(self, ticket: Ticket, address: str) -> None:
-        """Remove a request, if it is queued."""
+    def discard(self, ticket: Ticket, address: str) -> bool:
+        """Remove a request, and return whether it was queued."""
         for lane in self._lanes.values():
             if ticket in lane.get(address, ()):
                 del lane[address][ticket]
                 if not lane[address]:
                     del lane[address]
+                return True
+        return False
 
     def pop_admitted(self, now: float) -> Iterator[Ticket]:
         """Yield the requests that may be sent. The caller must `charge` each before the next."""

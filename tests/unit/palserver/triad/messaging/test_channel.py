@@ -94,9 +94,15 @@ def test_old_batch_is_dropped(revisions, accepted):
 
 
 @pytest.mark.parametrize("value", [b"", b"text", encode_message(RESPONSE)])
-def test_unreadable_batch_is_skipped(value):
+def test_unreadable_batch_is_skipped_and_logged_once(value, caplog):
     batch = make_batch("tertiary")
-    assert receive(batch._replace(value=value), batch) == [REQUEST]
+    assert receive(*[batch._replace(value=value)] * 2, batch) == [REQUEST]
+    assert caplog.text.count("Cannot read a batch of relayed messages from tertiary") == 1
+
+
+def test_deleted_key_is_not_logged(caplog):
+    assert receive(KeyValue("tertiary", b"", 0, 1, 0)) == []
+    assert caplog.messages == []
 
 
 class StubServer:
@@ -126,6 +132,12 @@ class StubServer:
         self.process.advance(after_s)
         self.session.revision = self.process.cluster.state.revision
         self.process.run(self.channel.after_poll())
+
+    def log_deferred_failures(self):
+        """Let the failover time pass without an election."""
+        self.process.advance(10)
+        view = SimpleNamespace(master="primary", term=0, failover_s=3)
+        self.process.call(self.channel.failures.review, view)
 
     def send(self, *messages, recipient="primary"):
         """Queue messages, without waiting for their delivery."""
@@ -169,12 +181,31 @@ def test_queued_message_is_not_delivered_in_next_term(process, master, standby):
     assert [request.id for _, request in master.received] == ["new"]
 
 
-def test_failed_write_does_not_block_later_messages(process, master, standby):
+def test_failed_write_does_not_block_later_messages(process, master, standby, caplog):
     for is_full in True, False:
         process.cluster.state.is_full = is_full
         standby.send(REQUEST)
         process.advance()
     assert master.received == [("tertiary", REQUEST)]
+    standby.log_deferred_failures()
+    assert "Cannot write" in caplog.text
+
+
+@pytest.mark.parametrize("error", [TypeError, KeyError])
+@pytest.mark.parametrize("callback", ["on_request", "on_response", "on_batch"])
+def test_error_in_callback_is_logged_once_and_costs_no_other_message(
+    master, standby, caplog, callback, error
+):
+    master.channel.on_request = Mock()
+    standby.channel.on_response = Mock()
+    channel = standby.channel if callback == "on_response" else master.channel
+    getattr(channel, callback).side_effect = error
+    standby.send(*[REQUEST] * 3)
+    master.send(*[RESPONSE] * 3, recipient="tertiary")
+    master.poll()
+    standby.poll()
+    assert master.channel.on_request.call_count == standby.channel.on_response.call_count == 3
+    assert [record.exc_info[0] for record in caplog.records] == [error]
 
 
 def test_no_batch_outlives_etcd_lease_of_sender(process, standby):
@@ -202,7 +233,7 @@ def test_close_stops_watch_and_discards_queued_messages(process, standby):
     "lease_ttl_s, max_age_s", [(3, 3 + AGE_MARGIN_S), (120, MIN_TOMBSTONE_LIFETIME_S / 2)]
 )
 def test_batch_expires_after_failover_time_and_well_before_tombstones(
-    process, master, standby, lease_ttl_s, max_age_s
+    process, master, standby, caplog, *, lease_ttl_s, max_age_s
 ):
     master.session.lease_ttl_s = lease_ttl_s
     process.put({"other": b"1"})  # The standby's last poll was before this write.
@@ -212,6 +243,8 @@ def test_batch_expires_after_failover_time_and_well_before_tombstones(
         standby.send(REQUEST)
         process.advance()
         assert len(master.received) == 1
+    master.log_deferred_failures()
+    assert "too late" in caplog.text
 
 
 def test_watch_that_misses_batch_is_replaced_after_grace_period(process, master, standby):

@@ -10,6 +10,7 @@ import pytest
 from palserver.model.problems import ApiResponse
 from palserver.node.master import NOT_COMMITTED
 from palserver.triad.election.relayed_clients import RelayRecord
+from palserver.triad.messaging.failure_log import RelayFailureLog
 from palserver.triad.messaging.messages import RelayedRequest, prove_access_key, split_batch
 from palserver.triad.relay import executor
 from palserver.triad.relay.executor import TOO_LARGE, RelayExecutor
@@ -62,7 +63,7 @@ class StubNode:
             server_names={"secondary": "27000@lic2"},
             identify=lambda _request: "pc",
             relayed_clients=SimpleNamespace(record_relay=self.records.append),
-            relay_channel=SimpleNamespace(send=self._send),
+            relay_channel=SimpleNamespace(send=self._send, failures=RelayFailureLog()),
         )
         self.executor = RelayExecutor(self, self.store)
 
@@ -96,8 +97,9 @@ def test_response_is_returned_to_sender(node, message):
 
 
 @pytest.mark.parametrize("path", ["/v1/status", "/v1/unknown"])
-def test_status_or_invalid_request_is_ignored(node, path):
+def test_status_or_invalid_request_is_ignored(node, path, caplog):
     assert node.relay(USAGE._replace(path=path)) == []
+    assert ("Cannot decode" in caplog.text) == (path == "/v1/unknown")
 
 
 def test_request_is_ignored_when_relaying_is_disabled(node):
@@ -116,9 +118,16 @@ def test_copy_is_ignored_only_while_original_is_running(node):
     assert node.relay(RENEWAL) == [200]
 
 
-def test_requests_over_limit_are_ignored(node, monkeypatch):
+def test_requests_over_limit_are_ignored(node, monkeypatch, caplog):
     monkeypatch.setattr(executor, "MAX_RUNNING", 2)
     assert node.relay(CHECKOUT, RENEWAL, CHECKIN) == [200, 200]
+    assert "2 are already running" in caplog.text
+
+
+def test_error_in_handler_is_logged_once(node, caplog):
+    node.master.handle_request = Mock(side_effect=KeyError)
+    assert node.relay(RENEWAL, CHECKIN) == []
+    assert [record.exc_info[0] for record in caplog.records] == [KeyError]
 
 
 def test_request_is_not_run_if_term_ends_during_admission(process, node):
@@ -142,10 +151,11 @@ def test_uncommitted_request_gets_no_response(node):
     assert node.relay(CHECKOUT) == []
 
 
-def test_only_checkout_requires_same_license(node):
+def test_only_checkout_requires_same_license(node, caplog):
     node.store.local.signing_license = "new"
     assert node.relay(CHECKOUT) == []
     assert node.relay(RENEWAL, CHECKOUT._replace(signing_license="new")) == [200, 200]
+    assert "license changed" in caplog.text
 
 
 def test_oversized_response_is_replaced_with_error(node, monkeypatch):

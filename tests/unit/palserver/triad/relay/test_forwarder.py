@@ -10,6 +10,7 @@ from palserver.licensing.tracking.queue import QUEUED_PREFIX
 from palserver.model.requests import Checkout, Renew, Return, Status, Usage
 from palserver.triad.election.roster import ClusterState, PublishedServerInfo
 from palserver.triad.messaging.channel import BATCH_OVERHEAD_BYTES
+from palserver.triad.messaging.failure_log import RelayFailureLog
 from palserver.triad.messaging.messages import (
     RelayedRequest,
     RelayedResponse,
@@ -73,6 +74,7 @@ def test_standby_without_key_relays_all_but_checkouts_and_status():
 
 TERM = 5
 RESEND_S = 2
+FAILOVER_S = 5
 SERVERS = ["primary", "secondary", "tertiary"]
 RAW = RawRequest("PUT", "/path", [], b"\xc3\xb6", "10.0.0.7", uses_tls=True)
 OFFER = {"relays_to": {"node": "27000@lic1", "role": "primary"}}
@@ -89,11 +91,14 @@ class StubStandby:
         self.primary = replace(self.local, server="primary", name="27000@lic1")
         self.master = "primary"
         self.is_master = lambda: self.master == self.local.server
-        self.view = lambda: SimpleNamespace(master=self.master, term=TERM)
+        self.term = TERM
+        self.view = lambda: SimpleNamespace(
+            master=self.master, term=self.term, failover_s=FAILOVER_S
+        )
         self.etcd_health = SimpleNamespace(is_full=False)
         self.holds_any = lambda ids: not {"held", QUEUED_PREFIX + "queued"}.isdisjoint(ids)
         self.sent = []
-        self.relay_channel = SimpleNamespace(send=self._send)
+        self.relay_channel = SimpleNamespace(send=self._send, failures=RelayFailureLog())
         self.forwarder = RequestForwarder(self)
 
     @property
@@ -115,6 +120,12 @@ class StubStandby:
         )
         self.process.advance()
         return future
+
+    def run(self, seconds):
+        """Advance the clock, with periodic maintenance."""
+        for _ in range(seconds):
+            self.process.call(self.forwarder.tick, self.process.loop.time())
+            self.process.advance(1)
 
     def respond(self, status=200, size_bytes=0, **body):
         """Deliver the master's response to the last request."""
@@ -307,3 +318,67 @@ def test_finished_relay_is_freed_immediately(process, standby, is_sent):
     relay = weakref.ref(standby.forwarder.relays[future])
     process.call(standby.respond if is_sent else future.cancel)
     assert relay() is None
+
+
+# --- logging ---
+
+
+def test_each_cause_of_refusal_is_logged_once_a_minute(standby, caplog):
+    standby.primary = replace(standby.primary, signing_license="other")
+    standby.process.call(standby.forwarder.build_offer, Status(), [], TERM)
+    assert caplog.messages == []
+    standby.add()
+    standby.etcd_health.is_full = True
+    standby.run(59)
+    other_license, etcd_full = caplog.messages
+    assert "same license" in other_license
+    assert "etcd is full" in etcd_full
+    standby.run(6)
+    assert caplog.messages[2:] == [etcd_full]
+
+
+@pytest.mark.parametrize("server, keyword", [("local", "this server"), ("primary", "27000@lic1")])
+def test_disabled_relaying_is_logged_once_per_change(standby, caplog, server, keyword):
+    caplog.set_level("INFO", "palserver")
+    for can_relay in True, False, True:
+        setattr(standby, server, replace(getattr(standby, server), can_relay=can_relay))
+        for standby.master in "primary", "", "primary":
+            standby.run(61)
+    assert [record.levelname for record in caplog.records] == ["INFO", "INFO"]
+    assert keyword in caplog.messages[0]
+    assert "on again" in caplog.messages[1]
+
+
+@pytest.mark.parametrize("after_s", [1, RESEND_S + FAILOVER_S])
+@pytest.mark.parametrize("changes", [{}, {"master": ""}, {"term": TERM + 1}])
+def test_missing_response_is_logged_unless_master_has_failed(standby, caplog, changes, after_s):
+    standby.add()
+    standby.run(after_s)
+    vars(standby).update(changes)
+    standby.run(30)
+    assert caplog.text.count("did not respond") == (not changes)
+
+
+@pytest.mark.parametrize(
+    "waited_s, is_cancelled, is_logged", [(0.5, True, False), (1.5, True, True), (0.5, False, True)]
+)
+def test_unfinished_relay_is_logged_unless_client_left_early(
+    process, standby, caplog, *, waited_s, is_cancelled, is_logged
+):
+    standby.run(1)
+    futures = standby.add(Usage()), standby.add()
+    process.advance(waited_s)
+    for future in futures:
+        process.call(future.cancel if is_cancelled else future.set_result, None)
+    standby.respond()
+    standby.run(30)
+    assert ("did not respond" in caplog.text) == is_logged
+    assert ("limits on relaying" in caplog.text) == is_logged
+
+
+def test_successful_relay_is_not_logged(standby, caplog):
+    standby.add()
+    standby.run(1)
+    standby.respond()
+    standby.run(30)
+    assert caplog.messages == []
