@@ -39,8 +39,8 @@ from palserver.node.monitors import reread_warnings
 from palserver.state_dir import admin_channel
 from palserver.state_dir.password import PasswordHash
 from palserver.triad import health_exchange, prefix
+from palserver.triad.admin import command_channel
 from palserver.triad.admin import commands as triad_administration
-from palserver.triad.admin import relay
 from palserver.triad.election import session
 from palserver.triad.election.roster import PublishedServerInfo
 from palserver.triad.history import backup, collector
@@ -164,8 +164,8 @@ CONSTANTS = [
     (session.LATE_RENEWAL_KEY, "live/revived"),
     (clock_exchange.CLOCKS_PREFIX, "live/clocks/"),
     (health_exchange.HEALTH_PREFIX, "live/conditions/"),
-    (relay.REQUESTS_PREFIX, "live/asked/"),
-    (relay.RESPONSES_PREFIX, "answers/"),
+    (command_channel.REQUESTS_PREFIX, "live/asked/"),
+    (command_channel.RESPONSES_PREFIX, "answers/"),
     (lineage.LAST_WRITE_KEY, "table/mark"),
     (lineage.META_KEY, "table/meta"),
     (lineage.WRITE_SIZE_KEY, "table/size"),

@@ -23,13 +23,13 @@ from palserver.history.usage_counter import local_day
 from palserver.model.matched_text import UNKNOWN_COMMAND
 from palserver.node.admin_commands import AdminCommandHandler
 from palserver.state_dir.admin_channel import unwrap_response
+from palserver.triad.admin.command_channel import PEER_POLL_INTERVAL_S, PeerCommandChannel
 from palserver.triad.admin.key_rotation import (
     compare_server_keys,
     restart_etcd_on_key_change,
     wait_for_etcd_restart,
 )
 from palserver.triad.admin.password_sync import sync_password_to_peers
-from palserver.triad.admin.relay import RELAY_POLL_INTERVAL_S, AdminCommandRelay
 from palserver.triad.configuration import build_server_info, read_triad_files
 from palserver.triad.managed_etcd.supervisor import EtcdSupervisor
 from palserver.triad.monitoring.alerts import explain_blocked_election
@@ -52,12 +52,12 @@ class TriadCommandHandler(AdminCommandHandler):
         server_history: MembershipHistory,
         managed_etcd: EtcdSupervisor | None,
     ) -> None:
-        """Set up the relay that exchanges admin commands with the peers through etcd."""
+        """Set up the channel that exchanges admin commands with the peers through etcd."""
         super().__init__(node, lock, server_history, read_triad_files)
         self._managed_etcd = managed_etcd
         self._active_rereads = 0  # etcd restarts are postponed while this is nonzero.
-        self._relay = AdminCommandRelay(node.store, self._execute_for_peer)
-        node.store.on_read = self._relay.dispatch_requests
+        self._channel = PeerCommandChannel(node.store, self._execute_for_peer)
+        node.store.on_read = self._channel.dispatch_requests
 
     async def execute(self, command: str, arguments: Mapping[str, Any]) -> Mapping[str, object]:
         """Run an admin command on the servers that it applies to, and return its result.
@@ -67,7 +67,7 @@ class TriadCommandHandler(AdminCommandHandler):
         """
         master = self._node.store.cluster.master
         if command == "remove" and self._node.state() in {"standby", "starting"}:
-            responses = await self._relay.send_command([master], command, arguments)
+            responses = await self._channel.send_command([master], command, arguments)
             if not responses:
                 advice = "Run `palclient status` to check whether the seat is free. If not, retry."
                 raise PalError("The master did not respond.", advice=advice)
@@ -88,7 +88,7 @@ class TriadCommandHandler(AdminCommandHandler):
 
     async def sync_peers(self) -> None:
         """Send the console password to each peer that starts, until canceled."""
-        await sync_password_to_peers(self._node, self._relay)
+        await sync_password_to_peers(self._node, self._channel)
 
     async def sync_server_keys(self) -> None:
         """Restart the managed etcd whenever the license's server keys change, until canceled.
@@ -99,7 +99,7 @@ class TriadCommandHandler(AdminCommandHandler):
             await restart_etcd_on_key_change(
                 self._node,
                 self._managed_etcd,
-                lambda: self._active_rereads > 0 or self._relay.is_handling_request,
+                lambda: self._active_rereads > 0 or self._channel.is_handling_request,
             )
 
     async def _compare_server_keys(self, files: LoadedConfigFiles) -> ConfigComparison:
@@ -303,7 +303,7 @@ class TriadCommandHandler(AdminCommandHandler):
         with suppress(TimeoutError):
             async with asyncio.timeout(DIGEST_SYNC_TIMEOUT_S):
                 while not has_settled():  # noqa: ASYNC110
-                    await asyncio.sleep(RELAY_POLL_INTERVAL_S)
+                    await asyncio.sleep(PEER_POLL_INTERVAL_S)
 
     async def _run_on_peers(
         self, command: str, arguments: Mapping[str, Any]
@@ -316,7 +316,7 @@ class TriadCommandHandler(AdminCommandHandler):
         names = {
             server: name for server, name in self._node.server_names.items() if server != local_id
         }
-        responses = await self._relay.send_command(list(names), command, arguments)
+        responses = await self._channel.send_command(list(names), command, arguments)
         return {name: responses.get(server, {}) for server, name in names.items()}
 
     async def _execute_for_peer(

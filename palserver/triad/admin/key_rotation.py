@@ -14,7 +14,7 @@ from contextlib import suppress
 from palserver import clock
 from palserver.config.changes.comparison import ConfigComparison
 from palserver.config.files.loader import LoadedConfigFiles
-from palserver.triad.admin.relay import RELAY_TIMEOUT_S
+from palserver.triad.admin.command_channel import FORWARD_TIMEOUT_S
 from palserver.triad.configuration import find_etcd_members
 from palserver.triad.etcd.client import EtcdError
 from palserver.triad.etcd.member_config import EtcdMember
@@ -29,7 +29,7 @@ IDLE_BEFORE_RESTART_S = 1.0
 LIVENESS_TIMEOUT_S = 15.0
 """How long a reread waits to determine whether an unresponsive server is down.
 
-Must be less than `RELAY_TIMEOUT_S`, since a peer may be waiting for the result.
+Must be less than `FORWARD_TIMEOUT_S`, since a peer may be waiting for the result.
 """
 
 RESTART_TIMEOUT_S = 20.0
@@ -97,7 +97,7 @@ async def restart_etcd_on_key_change(
 ) -> None:
     """Restart the local etcd member whenever the license's server keys change, until canceled.
 
-    etcd loads its trusted keys only at startup. Admin commands are relayed through etcd, so the
+    etcd loads its trusted keys only at startup. Admin commands are forwarded through etcd, so the
     restart is postponed while ``is_busy()`` reports one in progress.
     """
     while True:
@@ -105,7 +105,7 @@ async def restart_etcd_on_key_change(
         if {*node.files.etcd_keys} == {member.public_key for member in supervisor.members}:
             continue
         with suppress(TimeoutError):
-            async with asyncio.timeout(RELAY_TIMEOUT_S):
+            async with asyncio.timeout(FORWARD_TIMEOUT_S):
                 await _wait_until_idle(is_busy)
         supervisor.update_trusted_keys(node.files)
         node.store.etcd.set_endpoints(supervisor.urls)

@@ -7,7 +7,7 @@ from dataclasses import asdict
 
 from palserver import clock
 from palserver.state_dir.password import read_password_or_default
-from palserver.triad.admin.relay import AdminCommandRelay
+from palserver.triad.admin.command_channel import PeerCommandChannel
 from palserver.triad.node import TriadNode
 
 POLL_INTERVAL_S = 1.0
@@ -15,7 +15,7 @@ RETRY_INTERVAL_S = 30.0
 """The delay before retrying a peer that failed. Release 0.2.0, for example, always does."""
 
 
-async def sync_password_to_peers(node: TriadNode, relay: AdminCommandRelay) -> None:
+async def sync_password_to_peers(node: TriadNode, channel: PeerCommandChannel) -> None:
     """Send the console password once to each peer that starts, until canceled.
 
     The peer may have missed a change while it was down. Servers keep the password with the highest
@@ -34,7 +34,7 @@ async def sync_password_to_peers(node: TriadNode, relay: AdminCommandRelay) -> N
         was_ever_set = bool(password.serial)
         responses = {}
         if was_ever_set:
-            responses = await relay.send_command(due, "password", asdict(password))
+            responses = await channel.send_command(due, "password", asdict(password))
         for server in due:
             is_synced = not was_ever_set or "result" in responses.get(server, {})
             due_at[server] = float("inf") if is_synced else clock.elapsed_s() + RETRY_INTERVAL_S

@@ -15,7 +15,7 @@ PASSWORD = PasswordHash(serial=7)
 
 
 class StubTriad:
-    """Stands in for both the store and the relay of lic1."""
+    """Stands in for both the store and the channel of lic1."""
 
     def __init__(self):
         self.quorum = True

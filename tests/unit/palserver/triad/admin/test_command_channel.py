@@ -5,7 +5,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from palserver.triad.admin.relay import RELAY_TIMEOUT_S, REQUESTS_PREFIX, AdminCommandRelay
+from palserver.triad.admin.command_channel import (
+    FORWARD_TIMEOUT_S,
+    REQUESTS_PREFIX,
+    PeerCommandChannel,
+)
 
 COMMAND_S = 1.0
 ARGUMENTS = {"numbers": list(range(20))}
@@ -22,7 +26,7 @@ class StubStore:
         self.cluster = SimpleNamespace(other_servers={"lic1", "lic2"} - {name})
         self.session = SimpleNamespace(entries={})
         self.commands = []
-        self.relay = AdminCommandRelay(self, self._execute)
+        self.channel = PeerCommandChannel(self, self._execute)
         process.start(self._poll())
 
     async def _poll(self):
@@ -30,7 +34,7 @@ class StubStore:
             await asyncio.sleep(COMMAND_S / 5)
             response = await self.etcd.read(self.etcd.key_range(REQUESTS_PREFIX))
             self.session.entries = self.etcd.parse_entries(response)
-            self.relay.dispatch_requests()
+            self.channel.dispatch_requests()
 
     async def _execute(self, command, arguments):
         self.commands.append(command)
@@ -50,7 +54,7 @@ def peer(process):
 
 def start_command(process, sender):
     """Send a command to lic2, and return the sender's task once it is running there."""
-    task = process.start(sender.relay.send_command(["lic2"], "events", ARGUMENTS))
+    task = process.start(sender.channel.send_command(["lic2"], "events", ARGUMENTS))
     process.advance(COMMAND_S / 2)
     return task
 
@@ -58,12 +62,12 @@ def start_command(process, sender):
 def test_chunked_response_is_read_once_complete_and_then_deleted(
     process, sender, peer, monkeypatch
 ):
-    monkeypatch.setattr("palserver.triad.admin.relay.CHUNK_BYTES", 7)
+    monkeypatch.setattr("palserver.triad.admin.command_channel.CHUNK_BYTES", 7)
     process.world.network.delay_s = 0.02, 0.02  # The sender polls between the chunks.
-    responses = process.run(sender.relay.send_command(["lic2", "stopped"], "events", ARGUMENTS))
+    responses = process.run(sender.channel.send_command(["lic2", "stopped"], "events", ARGUMENTS))
     assert responses == {"lic2": {"result": ARGUMENTS}}
     assert (sender.commands, peer.commands) == ([], ["events"])
-    assert process.world.now < RELAY_TIMEOUT_S
+    assert process.world.now < FORWARD_TIMEOUT_S
     assert process.read_all() == {}
 
 
@@ -71,13 +75,13 @@ def test_command_whose_response_is_not_collected_runs_once(process, sender, peer
     start_command(process, sender).cancel()
     process.advance(2 * COMMAND_S)
     assert peer.commands == ["events"]
-    assert peer.relay.is_handling_request
+    assert peer.channel.is_handling_request
 
 
 def test_request_is_not_in_progress_without_quorum(process, sender, peer):
     start_command(process, sender)
     peer.quorum = False
-    assert not peer.relay.is_handling_request
+    assert not peer.channel.is_handling_request
 
 
 def test_abandoned_command_finishes_and_logs_lost_response(process, sender, peer, caplog):
@@ -85,9 +89,9 @@ def test_abandoned_command_finishes_and_logs_lost_response(process, sender, peer
     sender.cluster.other_servers.clear()
     process.advance(COMMAND_S / 2)
     assert task.result() == {}
-    assert peer.relay.is_handling_request
+    assert peer.channel.is_handling_request
     process.advance(COMMAND_S)
-    assert not peer.relay.is_handling_request
+    assert not peer.channel.is_handling_request
     assert "events command" in caplog.text
 
 

@@ -1,34 +1,34 @@
-"""If a relayed admin command fails on one peer, the other peer's result is still returned."""
+"""If a forwarded admin command fails on one peer, the other peer's result is still returned."""
 
 import asyncio
 from unittest.mock import AsyncMock
 
-from palserver.triad.admin.relay import RELAY_TIMEOUT_S
+from palserver.triad.admin.command_channel import FORWARD_TIMEOUT_S
 from tests.simulation.etcd_triad.triad_control import advance, running_triad
 
 
-def relay_to_both_peers(history, secondary_handler, seconds):
-    """Relay a command from the primary. Return the secondary's and the tertiary's outcome."""
+def forward_to_both_peers(history, secondary_handler, seconds):
+    """Forward a command from the primary. Return the secondary's and the tertiary's outcome."""
     primary, *peers = history.nodes
-    peers[0].admin._relay._execute = secondary_handler
-    peers[1].admin._relay._execute = AsyncMock(return_value={"done": True})
+    peers[0].admin._channel._execute = secondary_handler
+    peers[1].admin._channel._execute = AsyncMock(return_value={"done": True})
     servers = [peer.node.store.local.server for peer in peers]
-    task = primary.loop.start(primary.admin._relay.send_command(servers, "events", {}))
+    task = primary.loop.start(primary.admin._channel.send_command(servers, "events", {}))
     advance(history, seconds)
     return [task.result().get(server) for server in servers]
 
 
 def test_hanging_peer_times_out_without_losing_other_result():
     with running_triad() as history:
-        outcomes = relay_to_both_peers(
-            history, lambda *_: asyncio.sleep(10 * RELAY_TIMEOUT_S), RELAY_TIMEOUT_S + 2
+        outcomes = forward_to_both_peers(
+            history, lambda *_: asyncio.sleep(10 * FORWARD_TIMEOUT_S), FORWARD_TIMEOUT_S + 2
         )
         assert outcomes == [None, {"result": {"done": True}}]
 
 
 def test_peer_exception_is_returned_promptly_with_other_result():
     with running_triad() as history:
-        secondary_outcome, tertiary_outcome = relay_to_both_peers(
+        secondary_outcome, tertiary_outcome = forward_to_both_peers(
             history, AsyncMock(side_effect=OSError("bad disk")), seconds=3
         )
         assert "bad disk" in secondary_outcome["error"]

@@ -25,14 +25,14 @@ from palserver.triad.store import EtcdStore
 
 REQUESTS_PREFIX = LIVE_PREFIX + "asked/"
 RESPONSES_PREFIX = "answers/"
-RELAY_TIMEOUT_S = 30
-RELAY_POLL_INTERVAL_S = 0.05
+FORWARD_TIMEOUT_S = 30
+PEER_POLL_INTERVAL_S = 0.05
 CHUNK_BYTES = 400_000
 
 log = logging.getLogger("palserver")
 
 
-class AdminCommandRelay:
+class PeerCommandChannel:
     """Sends admin commands to peers through etcd, and runs incoming ones with ``execute``."""
 
     def __init__(self, store: EtcdStore, execute: CommandHandler) -> None:
@@ -58,14 +58,14 @@ class AdminCommandRelay:
         request_ids = {server: secrets.token_hex(8) for server in servers}
         with suppress(EtcdError):
             # The lease ensures that the request and response keys are cleaned up.
-            lease = int((await etcd.call("lease/grant", {"TTL": RELAY_TIMEOUT_S}))["ID"])
+            lease = int((await etcd.call("lease/grant", {"TTL": FORWARD_TIMEOUT_S}))["ID"])
             writes = []
             for server, request_id in request_ids.items():
                 request = json.dumps([server, command, arguments]).encode()
                 writes.append(etcd.put_op(REQUESTS_PREFIX + request_id, request, lease))
             await etcd.transact(writes)
             with suppress(TimeoutError):
-                async with asyncio.timeout(RELAY_TIMEOUT_S):
+                async with asyncio.timeout(FORWARD_TIMEOUT_S):
                     await self._collect_responses(request_ids, responses)
             await etcd.call("lease/revoke", {"ID": str(lease)})
         return responses
@@ -85,7 +85,7 @@ class AdminCommandRelay:
             ]
             if not pending:
                 return
-            await asyncio.sleep(RELAY_POLL_INTERVAL_S)
+            await asyncio.sleep(PEER_POLL_INTERVAL_S)
             for server in pending:
                 if response := await self._read_response(request_ids[server]):
                     responses[server] = response
