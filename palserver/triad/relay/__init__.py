@@ -16,8 +16,9 @@ Why relaying is as safe as a direct request:
 5. The client checks a response against the license of the server that signed it. A standby
    therefore signs only what the master's own license would have passed (`may_sign_for`).
 
-    forwarder  the standby's side
-    throttle   the standby's limits, which protect etcd and the master
-    executor   the master's side
-    denials    keeps a late copy of a denied checkout from being granted
+    forwarder       the standby's side
+    throttle        the standby's limits, which protect etcd and the master
+    executor        the master's side
+    denials         keeps a late copy of a denied checkout from being granted
+    store_protocol  what both sides need from the store
 """

@@ -22,8 +22,8 @@ from palserver.triad.messaging.messages import (
     prove_access_key,
 )
 from palserver.triad.relay.denials import DIRECT, RecentDenials
+from palserver.triad.relay.store_protocol import RelayStore
 from palserver.triad.relay.throttle import MAX_IN_FLIGHT
-from palserver.triad.store import EtcdStore
 from palserver.wire import codec
 
 MAX_RUNNING = 8 * MAX_IN_FLIGHT
@@ -41,7 +41,7 @@ _OTHER_LICENSE = "Dropped a relayed checkout, because a license changed while it
 class RelayExecutor:
     """Runs the requests that standbys relay to ``node``, and sends the responses back."""
 
-    def __init__(self, node: LicenseServerNode, store: EtcdStore) -> None:
+    def __init__(self, node: LicenseServerNode, store: RelayStore) -> None:
         self._node = node
         self._store = store
         self._failures = store.relay_channel.failures

@@ -20,8 +20,8 @@ from palserver.triad.messaging.messages import (
     encode_message,
     prove_access_key,
 )
+from palserver.triad.relay.store_protocol import RelayStore
 from palserver.triad.relay.throttle import REPORT_SLOTS, RelayThrottle
-from palserver.triad.store import EtcdStore
 from palserver.wire.codec import Headers
 from palserver.wire.guard import read_access_key_hash
 from palserver.wire.relay import RawRequest, RelayHeader
@@ -114,7 +114,7 @@ class RequestForwarder:
         relayed_count: The number of responses passed on since startup.
     """
 
-    def __init__(self, store: EtcdStore) -> None:
+    def __init__(self, store: RelayStore) -> None:
         self._store = store
         self.throttle: RelayThrottle[PendingRelay] = RelayThrottle()
         self.relays: dict[ResponseFuture, PendingRelay] = {}
