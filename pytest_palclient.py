@@ -92,18 +92,43 @@ def _isolated_state_dir(
 ) -> Iterator[None]:
     """Point the client at an empty state directory, to isolate the test from the user's data.
 
-    A state directory that the test suite has chosen itself is left in place.
+    A state directory that the test suite has chosen itself is left in place. Either directory
+    stays in use if the test clears the environment.
     """
+    _require_packages()
+    from palclient import directories
+
+    is_exposed = partial(_is_user_state_exposed, vars(request.config)[_INHERITED_KEY])
     with pytest.MonkeyPatch.context() as patch:
         location_at_startup = vars(request.config)["fakeserver_initial_state_dir"]
-        if _get_state_location() == location_at_startup:
+        if _get_state_location() == location_at_startup or is_exposed():
             directory = str(tmp_path_factory.mktemp("state"))
             # The test's ``monkeypatch`` may reinstate our value, so restore again after teardown.
             restore = partial(_restore_state, directory, os.environ.get(STATE_VARIABLE))
             vars(request.node)["fakeserver_restore"] = restore
             patch.setenv(STATE_VARIABLE, directory)
+        root = directories.find_state_directory("palclient").parent
+        patch.setattr(
+            directories, "_find_isolated_state_root", lambda: root if is_exposed() else None
+        )
         yield
         _release_unused_seats()
+
+
+def _is_user_state_exposed(shell: dict[str, str]) -> bool:
+    """Return whether the environment selects no state directory other than the developer's own."""
+    location = os.environ.get(STATE_VARIABLE, "").strip()
+    own_locations = [shell.get(STATE_VARIABLE)]
+    # platformdirs ignores a relative path. On Windows, it then asks the system and ignores HOME.
+    if sys.platform != "win32" and not Path(location).is_absolute():
+        location = os.environ.get("HOME", "")
+        own_locations = [shell.get("HOME")]
+        with suppress(ImportError, KeyError):  # In a container, the user may have no account.
+            import pwd
+
+            own_locations.append(pwd.getpwuid(os.getuid()).pw_dir)
+    own_paths = [os.path.realpath(path) for path in own_locations if path]
+    return not Path(location).is_absolute() or os.path.realpath(location) in own_paths
 
 
 def _restore_state(directory: str, original: str | None) -> None:
@@ -235,11 +260,16 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
     parser.addini("triad_heartbeat", help_text, ini_type, default=None)
 
 
+def _is_recorded(name: str) -> bool:
+    """Return whether the fixtures need the shell's value of an environment variable."""
+    return name.startswith(_VARIABLE_PREFIX) or name in {STATE_VARIABLE, "HOME"}
+
+
 @pytest.hookimpl(hookwrapper=True, tryfirst=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None, Any, None]:
-    """Record the shell's connection settings before pytest-env or a ``conftest.py`` sets others."""
+    """Record the shell's settings before pytest-env or a ``conftest.py`` sets others."""
     vars(early_config)[_INHERITED_KEY] = {
-        name: value for name, value in os.environ.items() if name.startswith(_VARIABLE_PREFIX)
+        name: value for name, value in os.environ.items() if _is_recorded(name)
     }
     yield
 
@@ -251,7 +281,7 @@ def pytest_configure_node(node: Any) -> None:
 
 
 def _find_inherited_settings(config: pytest.Config) -> dict[str, str]:
-    """Return the connection variables that came from the shell rather than the test suite."""
+    """Return the variables that came from the shell rather than the test suite."""
     # They are normally recorded at startup, by the xdist controller or by this process.
     for source in (getattr(config, "workerinput", {}), vars(config)):
         if _INHERITED_KEY in source:
@@ -263,7 +293,7 @@ def _find_inherited_settings(config: pytest.Config) -> dict[str, str]:
     except OSError:
         return {}
     variables = (variable.partition("=") for variable in initial.split("\0"))
-    return {name: value for name, _, value in variables if name.startswith(_VARIABLE_PREFIX)}
+    return {name: value for name, _, value in variables if _is_recorded(name)}
 
 
 def pytest_configure(config: pytest.Config) -> None:

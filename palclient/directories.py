@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
@@ -18,6 +19,9 @@ _SCRIPT_RUNNERS = frozenset(
     {"cProfile", "profile", "profiling", "trace", "pdb"}
     | {"kernprof", "memory_profiler", "pprofile", "pyinstrument", "scalene", "yappi"}
 )
+# Set by the pytest fixtures, whose environment variable a test can remove. It returns the parent
+# of the state directories, or None if the environment applies.
+_find_isolated_state_root: Callable[[], Path | None] | None = None
 
 
 def is_frozen() -> bool:
@@ -111,6 +115,9 @@ def list_config_directories(app: str) -> tuple[tuple[str, str], ...]:
 
 def find_state_directory(app: str) -> Path:
     """Return the user's state directory. Raises ConfigError if there is no home directory."""
+    find_root = _find_isolated_state_root  # Another thread may reset it.
+    if find_root and (root := find_root()):
+        return root / app
     home = os.environ.get("HOME")
     if home and sys.platform != "win32":
         return _get_cached_state_directory(app, home, os.environ.get("XDG_STATE_HOME"))

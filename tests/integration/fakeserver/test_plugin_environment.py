@@ -62,6 +62,21 @@ def test_only_environment_variables_compatible_with_triad_remain(tmp_path, monke
             assert (name in os.environ) is should_remain, (name, value)
 
 
+def run_suite(tmp_path, source, variables):
+    """Run tests with the plugin and these environment variables, and return the output."""
+    (tmp_path / "test_suite.py").write_text(source)
+    result = subprocess.run(
+        [sys.executable, "-m", "pytest", "-p", "fakeserver", pytest_basetemp_option(tmp_path)],
+        cwd=tmp_path,
+        env=clean_environment({"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **variables}),
+        capture_output=True,
+        text=True,
+        timeout=WAIT_TIMEOUT_S,
+        check=False,
+    )
+    return result.stdout
+
+
 STATE_VARIABLE_SUITE = """
 import os
 from palclient.pytest_plugin import STATE_VARIABLE
@@ -81,14 +96,62 @@ def test_state_variable_is_restored_after_test_monkeypatches_it(tmp_path):
 
     The second inner test must see its original value.
     """
-    (tmp_path / "test_suite.py").write_text(STATE_VARIABLE_SUITE)
-    result = subprocess.run(
-        [sys.executable, "-m", "pytest", "-p", "fakeserver", pytest_basetemp_option(tmp_path)],
-        cwd=tmp_path,
-        env=clean_environment({"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}),
-        capture_output=True,
-        text=True,
-        timeout=WAIT_TIMEOUT_S,
-        check=False,
-    )
-    assert "2 passed" in result.stdout
+    assert "2 passed" in run_suite(tmp_path, STATE_VARIABLE_SUITE, {})
+
+
+CLEARED_ENVIRONMENT_SUITE = """
+import os
+from unittest.mock import patch
+import pytest
+from palclient.directories import find_state_directory
+from palclient.pytest_plugin import STATE_VARIABLE
+
+SHELL = dict(os.environ)
+CHOICES = [STATE_VARIABLE] if os.name == "nt" else [STATE_VARIABLE, "HOME"]
+
+def locate(variables):
+    with patch.dict(os.environ, variables, clear=True):
+        return find_state_directory("palclient")
+
+REAL = [locate({}), locate(SHELL)]
+with patch.dict(os.environ, clear=True):
+    ACCOUNT_HOME = os.path.expanduser("~")
+
+def test_cleared_in_test(local_license):
+    isolated = find_state_directory("palclient")
+    assert isolated not in REAL
+    assert locate({}) == isolated
+    assert locate(SHELL) == isolated
+    assert locate({"HOME": SHELL["HOME"] + os.sep}) == isolated
+    assert locate({"HOME": ACCOUNT_HOME}) == isolated
+    assert locate({STATE_VARIABLE: "relative"}) == isolated
+
+def test_cleared_before_fixture(request):
+    with patch.dict(os.environ):
+        os.environ.pop(STATE_VARIABLE, None)
+        del os.environ["HOME"]
+        request.getfixturevalue("local_license")
+        assert find_state_directory("palclient") not in REAL
+
+def test_own_choice_wins(local_license, tmp_path):
+    for name in CHOICES:
+        assert locate({name: str(tmp_path)}).is_relative_to(tmp_path)
+
+def test_choice_of_suite_survives_clearing(request, monkeypatch, tmp_path):
+    monkeypatch.setenv(STATE_VARIABLE, str(tmp_path))
+    request.getfixturevalue("local_license")
+    assert locate({}) == tmp_path / "palclient"
+
+def test_without_fixture():
+    assert [locate({}), locate(SHELL)] == REAL
+"""
+
+
+@pytest.mark.parametrize("has_state_variable", [False, True])
+def test_cleared_environment_does_not_expose_real_state_directory(tmp_path, has_state_variable):
+    shell = {
+        "HOME": str(tmp_path / "home"),
+        pytest_palclient.STATE_VARIABLE: str(tmp_path / "state") if has_state_variable else "",
+    }
+    output = run_suite(tmp_path, CLEARED_ENVIRONMENT_SUITE, shell)
+    assert "5 passed" in output, output
