@@ -275,6 +275,38 @@ def test_first_documented_dialog_example_gets_seat(page, triad, screen):
     assert seats_in_use(triad) == 0
 
 
+LOG_WINDOW_PRELUDE = """
+import logging, threading, tkinter, palclient
+logging.getLogger().setLevel(logging.INFO)
+root = tkinter.Tk()
+log_text = tkinter.Text(root)
+"""
+LOG_DURING_CALLBACK = """
+def on_click():
+    with palclient.checkout("SKETCH"):
+        # A handler that calls Tk would block this thread until the callback returns.
+        thread = threading.Thread(target=logging.getLogger("palclient").info, args=["stalled"])
+        thread.start()
+        thread.join()
+    root.after(200, root.quit)
+root.after(0, on_click)
+root.mainloop()
+print(log_text.get("1.0", "end"))
+"""
+
+
+@pytest.mark.slow
+def test_documented_log_window_shows_record_logged_while_main_loop_is_busy(triad, screen):
+    pytest.importorskip("tkinter")
+    examples = (block.text for block in blocks(ROOT / "docs/howto/desktop.md"))
+    example = next(text for text in examples if "show_records" in text)
+    program = LOG_WINDOW_PRELUDE + example + LOG_DURING_CALLBACK
+    environment = screen | {"PALCLIENT_SERVERNAME": triad.servername}
+    with PythonProcess(program, environment=environment) as child:
+        assert child.wait_for_exit() == 0, child.stderr
+        assert "stalled" in child.stdout_lines
+
+
 @needs_qt
 def test_sample_test_in_desktop_guide_passes(tmp_path: Path) -> None:
     *_, test = (block for block in blocks(ROOT / "docs/howto/desktop.md") if block.kind == "py")
