@@ -45,7 +45,8 @@ def checkout(
         app: The application whose configuration directories are searched; default ``palclient``.
         ini_names: The file names to search for; default ``Palisade_NetworkClient.ini`` and
             ``palclient.ini``.
-        timeout: Seconds to wait for a response from the master. 0 tries each node once.
+        timeout: Seconds to wait for a response from the master. 0 tries each node once. It also
+            limits each outage while the checkout is queued.
         wait: Seconds to wait in the queue when the pool is full; None means no limit.
         reacquire: ``"auto"`` reacquires a lost seat, ``"never"`` does not.
         on_event: Called with each lease event, in order, on a separate thread.

@@ -56,8 +56,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--timeout",
         metavar="S",
         type=number_of_seconds,
-        default=10.0,
-        help="timeout for finding the master, in seconds (default 10)",
+        help="timeout for finding the master, in seconds (default 10, or up to 600 once queued "
+        "without --trial-file)",
     )
     parser.add_argument(
         "--on-loss",
@@ -124,6 +124,7 @@ def run(options: argparse.Namespace) -> int:
     As in a shell, the code is 126 or 127 if it cannot start, and 128 + N if signal N killed it.
     The code is 1 if it was terminated because the seat was lost.
     """
+    from palclient.client.base import outlast_queue_outages
     from palclient.client.client import Client
     from palclient.runtime.process_exit import close_all
 
@@ -142,6 +143,9 @@ def run(options: argparse.Namespace) -> int:
             trial_file=options.trial_file,
         ) as client,
     ):
+        # A job with a trial falls back on it instead of waiting for the servers.
+        if options.timeout is None and options.trial_file is None:
+            outlast_queue_outages(client, _make_outage_listener(options.feature))
         # The lease is held until the client is closed.
         _lease = client.checkout(
             options.feature,
@@ -153,6 +157,24 @@ def run(options: argparse.Namespace) -> int:
             offline=options.offline,
         )
         return child.run()
+
+
+def _make_outage_listener(feature: str) -> Callable[[float], None]:
+    """Return a listener that says once that the job keeps waiting during an outage."""
+    is_reported = False
+
+    def on_outage(remaining_s: float) -> None:
+        nonlocal is_reported
+        if is_reported:
+            return
+        is_reported = True
+        with suppress(OSError):  # The job's log may be on the machine that is down.
+            print_message(
+                f"palclient: the license server is unavailable; staying in the queue for {feature}"
+                f" and waiting up to {round(remaining_s) or 1} s for the server to return"
+            )
+
+    return on_outage
 
 
 def make_loss_listener(feature: str, stop: Callable[[], None] | None) -> Callable[[Event], None]:

@@ -130,6 +130,7 @@ class BaseClient(Generic[TransportT]):
         self._sources = LocalSources(license_file=license_file, trial_file=trial_file, keys=keys)
 
     _new_dispatcher: Callable[[], Dispatcher] = ThreadEventDispatcher
+    _on_queue_outage: Callable[[float], None] | None = None
 
     def _adapter_for(self, injected: TransportT) -> Callable[[TlsTrustStore | None], Transport]:
         """Return a factory that wraps the httpx transport or client passed as ``transport=``.
@@ -200,7 +201,8 @@ class BaseClient(Generic[TransportT]):
         context = LeaseContext(self._sources, session, loader, defaults.retry, arguments)
         if remaining_s < context.timeout_s:  # Loading the configuration used part of the timeout.
             arguments = replace(arguments, limits=replace(arguments.limits, timeout_s=remaining_s))
-        return session, CheckoutOperation(context, arguments, lease_class).flow(listener)
+        operation = CheckoutOperation(context, arguments, lease_class, self._on_queue_outage)
+        return session, operation.flow(listener)
 
     def _begin_usage(
         self, opened: OpenedSession
@@ -237,6 +239,14 @@ class BaseClient(Generic[TransportT]):
             "A client belongs to one process and cannot be pickled. Create a new client with the"
             " same SERVERNAME in the other process."
         )
+
+
+def outlast_queue_outages(client: BaseClient[Any], on_outage: Callable[[float], None]) -> None:
+    """Let the client's queued checkouts wait for the servers beyond their timeout, for ``exec``.
+
+    After each timeout, ``on_outage`` receives the seconds for which the checkout will keep trying.
+    """
+    client._on_queue_outage = on_outage  # noqa: SLF001 - not part of the public API
 
 
 def _create_call(opened: OpenedSession) -> ReroutingCall:

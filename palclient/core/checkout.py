@@ -21,6 +21,7 @@ from palclient.core.protocol import (
     QueuedReply,
     Reply,
 )
+from palclient.core.queue_outage import QueueOutageRetry
 from palclient.core.retry import JITTER
 from palclient.core.routing import MasterResponse, MasterUnavailableResult, RequestRoutingContext
 from palclient.events import Waiting
@@ -120,6 +121,7 @@ def checkout(
     now: float,
     on_waiting: Callable[[Waiting], None],
     should_queue: Callable[[float], Flow[tuple[bool, float]]] | None = None,
+    outage_retry: QueueOutageRetry | None = None,
 ) -> Flow[CheckoutResult]:
     """Request seats from the master, queueing if ``limits`` allow it, and return the grant.
 
@@ -132,6 +134,8 @@ def checkout(
         on_waiting: Called with the checkout's queue position.
         should_queue: Called with the queue deadline when the pool is first found to be full.
             Returns whether to wait at these servers, and the current time.
+        outage_retry: Lets the checkout outlast an outage once it is queued. Without it, the
+            timeout limits each outage.
 
     Raises:
         CheckoutDenied: The master denied the request. The other nodes share its pool, so they are
@@ -150,7 +154,14 @@ def checkout(
     # then check the ID in.
     progress.may_hold_seats = True
     while True:
-        result = yield from send_with_timeout(request, context, now=now, timeout_s=limits.timeout_s)
+        if outage_retry:
+            outage_retry.is_queued |= master_responded
+            poll = outage_retry.poll(
+                request, context, now=now, timeout_s=limits.timeout_s, queue_deadline=queue_deadline
+            )
+        else:
+            poll = send_with_timeout(request, context, now=now, timeout_s=limits.timeout_s)
+        result = yield from poll
         pause_s: float | None = None
         if isinstance(result, MasterResponse):
             reply = result.reply

@@ -19,6 +19,7 @@ from palclient.core.checkout import CheckoutProgress, CheckoutResult, CheckoutTi
 from palclient.core.flow import Flow
 from palclient.core.lease_record import LeaseRecord
 from palclient.core.protocol import CheckoutRequest
+from palclient.core.queue_outage import QueueOutageRetry
 from palclient.core.retry import RetryPolicy
 from palclient.core.source_policy import (
     AllowedSources,
@@ -43,6 +44,10 @@ NewLease = TypeVar("NewLease")
 _ONLY_SERVERS = AllowedSources()
 
 
+class _QueueAbandonedError(Exception):
+    """Ends the request of a queued checkout that has taken a borrowed seat instead."""
+
+
 class LicenseSourceSelector:
     """Base class that tries a lease's license sources in turn until one succeeds.
 
@@ -61,6 +66,7 @@ class LicenseSourceSelector:
         # Why the other sources failed, for the final error message.
         self.local_errors: dict[LicenseSource, LocalLicenseRefused] = {}
         self.borrow_problems: list[str] = []
+        self.outage_retry: QueueOutageRetry | None = None
 
     def set_allowed_sources(
         self,
@@ -257,6 +263,7 @@ class LicenseSourceSelector:
             now=monotonic(),
             on_waiting=on_waiting,
             should_queue=call.should_queue,
+            outage_retry=self.outage_retry,
         )
         return call.session.pool.counters.time_flow(flow)
 
@@ -268,7 +275,8 @@ class LicenseSourceSelector:
 class CheckoutOperation(LicenseSourceSelector, Generic[NewLease]):
     """Checks out a new lease from a node-locked license, the servers, a borrowed seat or a trial.
 
-    ``lease_class`` is ``Lease`` or ``AsyncLease``.
+    ``lease_class`` is ``Lease`` or ``AsyncLease``. For ``on_outage``, see
+    `base.outlast_queue_outages`.
     """
 
     def __init__(
@@ -276,12 +284,14 @@ class CheckoutOperation(LicenseSourceSelector, Generic[NewLease]):
         lease_context: LeaseContext,
         arguments: CheckoutArguments,
         lease_class: Callable[[ClusterSession, LeaseRecord], NewLease],
+        on_outage: Callable[[float], None] | None = None,
     ) -> None:
         """Prepare one checkout, and determine which license sources it may try."""
         super().__init__(lease_context, arguments.request)
         self._lease_id = arguments.request.id
         self._arguments = arguments
         self._lease_class = lease_class
+        self._on_outage = on_outage
         self._progress = CheckoutProgress()
         # Remember the servers and a token for the last request sent to them. If both are unchanged
         # after a failure, nothing was sent, so there is no seat to check in.
@@ -349,11 +359,11 @@ class CheckoutOperation(LicenseSourceSelector, Generic[NewLease]):
     def _create_lease(self, record: LeaseRecord) -> NewLease:
         return self._lease_class(self.lease_context.session, record)
 
-    def _cancel_server_request(self) -> None:
+    def _cancel_server_request(self, session: ClusterSession) -> None:
         """Queue a check-in for this checkout, in case it was granted but the response was lost."""
         if self._may_hold_seats:
-            self.lease_context.session.checkins.queue_checkin(self.request.id)
-        self.lease_context.session.checkins.pending_checkout_ids.discard(self.request.id)
+            session.checkins.queue_checkin(self.request.id)
+        session.checkins.pending_checkout_ids.discard(self.request.id)
 
     def use_local(self, local_license: LocalLicense, source: LicenseSource) -> bool:
         """Create the lease from a node-locked license or trial. Always succeeds."""
@@ -377,7 +387,7 @@ class CheckoutOperation(LicenseSourceSelector, Generic[NewLease]):
         session.leases.add_offline_lease(record.id, LocalLicenseLease(local_license, record))
         session.start_offline_lease(record.id, lease)
         self._new_lease_holder.append(lease)
-        self._cancel_server_request()
+        self._cancel_server_request(session)
         return True
 
     def use_borrowed(self) -> bool:
@@ -401,7 +411,7 @@ class CheckoutOperation(LicenseSourceSelector, Generic[NewLease]):
         session.start_offline_lease(request.id, lease)
         self._new_lease_holder.append(lease)
         # Cancel any earlier request to the servers, whose seat is no longer needed.
-        self._cancel_server_request()
+        self._cancel_server_request(session)
         servers_have_failed = self.error is not None
         if not servers_have_failed:
             # They may be reachable, so sync the borrowed seats' state with them.
@@ -422,8 +432,12 @@ class CheckoutOperation(LicenseSourceSelector, Generic[NewLease]):
         if not original_session.has_servers:
             return copy(context.config_error)
         call = ReroutingCall(original_session, context.config_loader, limits)
+        if self._on_outage:
+            self.outage_retry = QueueOutageRetry(partial(self._handle_outage, original_session))
         try:
             result = yield from call.run(self._request_seats)
+        except _QueueAbandonedError:
+            return None
         except PalError as error:
             was_redirected = context.session is not original_session
             if self.allowed.has_borrowed_seats and was_redirected:
@@ -440,9 +454,24 @@ class CheckoutOperation(LicenseSourceSelector, Generic[NewLease]):
             self._reconcile_in_background()
         return None
 
+    def _handle_outage(self, original_session: ClusterSession, remaining_s: float) -> None:
+        """Take a borrowed seat rather than wait for the servers, or else report the outage."""
+        if self.allowed.has_borrowed_seats:
+            context = self.lease_context
+            queue_session = context.session
+            # After a redirect, the seat still belongs to the original servers. `_switch_session`
+            # would give up the queue position before we know whether a seat is free.
+            context.session = original_session
+            if self.use_borrowed():
+                self._cancel_server_request(queue_session)
+                raise _QueueAbandonedError
+            context.session = queue_session
+        assert self._on_outage is not None
+        self._on_outage(remaining_s)
+
     def _switch_session(self, session: ClusterSession) -> None:
         """Cancel the request to the current servers, and restart the checkout in ``session``."""
-        self._cancel_server_request()
+        self._cancel_server_request(self.lease_context.session)
         # Use a new ID. The old host names may later resolve to the new servers, where the queued
         # check-in of the old ID would release the seat.
         self.request = replace(self.request, id=new_checkout_id())
