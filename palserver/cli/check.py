@@ -197,15 +197,19 @@ def _check_locally(
         )
         alerts.append(Alert(kind="files", text=text))
     report: dict[str, Any] = build_config_report(files, impact, alerts)
-    if reason := unchecked_reason or _explain_unreached_server(files, state_dir):
+    if reason := unchecked_reason or _explain_unreached_server(arguments, files, state_dir):
         report["warnings"].append(f"{NOT_CHECKED} {reason}")
     return report
 
 
-def _explain_unreached_server(files: LoadedConfigFiles, state_dir: Path) -> str:
+def _explain_unreached_server(
+    arguments: argparse.Namespace, files: LoadedConfigFiles, state_dir: Path
+) -> str:
     """Return advice if a server is using this license although none responded, or else ""."""
     from palserver.config.host.license_lock import is_license_locked
 
+    if "state_dir" in run.read_explicit_settings(arguments) and not is_unused(state_dir):
+        return ""  # The server is still starting there.
     # On other systems, testing the lock could make a starting server fail.
     can_test_lock = sys.platform == "linux"
     if not (can_test_lock and is_license_locked(files.license, files.server)):
