@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from palclient.core.attempt_log import RequestAttempt
 from palclient.core.flow import FlowStepBuilder, RequestFailure
@@ -59,6 +59,11 @@ class AttemptTracker:
         del self._in_flight[attempt.pending.id]
         self._step.cancel([attempt.pending.id])
 
+    def abandon_all(self) -> None:
+        """Cancel the remaining attempts."""
+        for attempt in list(self):
+            self.abandon(attempt)
+
     def cancel_other_ports(self, node: int) -> None:
         """Cancel and rule out the copies for a node's other ports, once one port has responded."""
         for attempt in list(self):
@@ -66,11 +71,16 @@ class AttemptTracker:
                 self.abandon(attempt)
                 self._possible_executions -= 1
 
-    def cancel_all(self, term: int, now: float) -> None:
-        """Cancel all attempts, and rule out those that the master of ``term`` cannot receive."""
+    def recall_long_polls(self, masters: Collection[int], term: int, now: float) -> None:
+        """Cancel and rule out the long polls that cannot have reached the master of ``term``.
+
+        Any of the possible ``masters`` would execute one on arrival. So would a standby that is
+        elected before the cancellation arrives. That rare seat expires with its TTL, which is
+        cheaper than a check-in after every slow denial.
+        """
         for attempt in list(self):
-            self.abandon(attempt)
-            if _can_be_recalled(attempt, term, now):
+            if attempt.pending.node not in masters and _can_be_recalled(attempt, term, now):
+                self.abandon(attempt)
                 self._possible_executions -= 1
 
 

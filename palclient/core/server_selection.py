@@ -148,7 +148,8 @@ class MasterSearch:
 
     def last_step(self, now: float) -> FlowStep:
         """Return the step that cancels the remaining requests, once there is a result."""
-        self._cancel_requests(now)
+        self.attempts.abandon_all()
+        self.rollback.cancel_polls()
         return self.step.build(wake_at=now)
 
     # --- sending requests ---
@@ -270,7 +271,9 @@ class MasterSearch:
         if not _is_final(reply, topology):
             self._handle_standby_or_stale_reply(attempt, reply, topology, now)
             return None
-        self._cancel_requests(now)
+        is_direct = reply.is_master and not reply.sender.is_relayed
+        masters = [node] if is_direct else self.nodes.list_possible_masters(reply.sender.relays_to)
+        self.attempts.recall_long_polls(masters, topology.term, now)
         return MasterResponse(
             reply=reply,
             node=self.nodes.get_entry(node),
@@ -392,14 +395,11 @@ class MasterSearch:
     def _restart(self, topology: Topology, now: float) -> None:
         """Start over after the cluster was replaced or rolled back."""
         self.generation = topology.generation
-        self._cancel_requests(now)
+        self.attempts.abandon_all()
+        self.rollback.cancel_polls()
         self.nodes.reset(topology)
         self.relay.reset(now)
         self.schedule.allow_all_nodes(now)
-
-    def _cancel_requests(self, now: float) -> None:
-        self.attempts.cancel_all(self.context.tracker.topology.term, now)
-        self.rollback.cancel_polls()
 
     # --- timing ---
 

@@ -363,6 +363,18 @@ def test_relayed_denial_reports_other_copies_of_standby(may_have_acted):
     assert search.result.may_have_acted == may_have_acted
 
 
+@pytest.mark.parametrize("master, expected", [("27001@lic2", True), ("27002@lic3", False)])
+def test_long_poll_may_have_acted_if_it_went_to_master_of_relayed_denial(master, expected):
+    """A master executes a long poll on arrival, when a seat may have become free."""
+    search = SteppedMasterSearch()
+    search.advance_to(0.2)
+    search.fail(TERTIARY)
+    search.respond(PRIMARY, redirect_to("secondary") | relays_to("secondary", master))
+    search.respond(PRIMARY, DENIAL | relays_to("secondary", master, relayed=True))
+    assert search.long_poll_terms(SECONDARY) == ["0"]
+    assert search.result.may_have_acted == expected
+
+
 # --- A single pass ---
 
 

@@ -374,6 +374,24 @@ def test_cancelled_request_may_have_acted_unless_it_was_long_poll(granting_node,
     assert search.result.may_have_acted is expected
 
 
+def test_long_poll_may_have_acted_if_another_node_rejects_request_as_invalid():
+    search = SteppedMasterSearch()
+    search.advance_to(0.06)
+    search.respond(PRIMARY, problem_body("bad-request"))
+    assert search.result.may_have_acted
+
+
+def test_long_poll_cancelled_by_cluster_replacement_may_have_acted():
+    """The tertiary may be the new cluster's master."""
+    search = SteppedMasterSearch()
+    search.advance_to(9.9)
+    search.respond(PRIMARY, ELECTING, cluster="other")
+    search.respond(SECONDARY, ELECTING, cluster="other")
+    for request in list(search.in_flight.values()):
+        search.fail(request.node)
+    assert search.run_to_deadline().may_have_acted
+
+
 def test_cluster_replacement_resends_request_that_may_have_been_executed():
     """The client switches to a new cluster while its request to the primary is pending.
 
