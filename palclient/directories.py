@@ -113,10 +113,15 @@ def list_config_directories(app: str) -> tuple[tuple[str, str], ...]:
     return tuple(candidate for candidate in candidates if os.path.isabs(candidate[1]))
 
 
+def find_fixture_state_root() -> Path | None:
+    """Return where to store state if a test has cleared the pytest fixtures' environment."""
+    find_root = _find_isolated_state_root  # Another thread may reset it.
+    return find_root() if find_root else None
+
+
 def find_state_directory(app: str) -> Path:
     """Return the user's state directory. Raises ConfigError if there is no home directory."""
-    find_root = _find_isolated_state_root  # Another thread may reset it.
-    if find_root and (root := find_root()):
+    if root := find_fixture_state_root():
         return root / app
     home = os.environ.get("HOME")
     if home and sys.platform != "win32":

@@ -24,6 +24,7 @@ from io import FileIO
 from pathlib import Path
 from typing import BinaryIO
 
+from palclient.directories import find_fixture_state_root
 from palclient.errors import ConfigError, explain
 from palclient.platforms.files import make_private_directory, open_private, try_lock
 from palclient.redirect.journal_reader import (
@@ -318,7 +319,9 @@ def get_journal_directory() -> Path:
     platformdirs is not used, because it honors other environment variables on Windows and macOS,
     and could therefore miss existing journals.
     """
-    if sys.platform == "win32":
+    if fixture_root := find_fixture_state_root():
+        parent = fixture_root
+    elif sys.platform == "win32":
         parent = Path(os.environ.get("LOCALAPPDATA") or _find_home() / "AppData" / "Local")
     elif sys.platform == "darwin":
         parent = _find_home() / "Library" / "Application Support"

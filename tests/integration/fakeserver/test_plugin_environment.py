@@ -105,6 +105,7 @@ from unittest.mock import patch
 import pytest
 from palclient.directories import find_state_directory
 from palclient.pytest_plugin import STATE_VARIABLE
+from palclient.redirect.undo_journal import get_journal_directory
 
 SHELL = dict(os.environ)
 CHOICES = [STATE_VARIABLE] if os.name == "nt" else [STATE_VARIABLE, "HOME"]
@@ -125,6 +126,8 @@ def test_cleared_in_test(local_license):
     assert locate({"HOME": SHELL["HOME"] + os.sep}) == isolated
     assert locate({"HOME": ACCOUNT_HOME}) == isolated
     assert locate({STATE_VARIABLE: "relative"}) == isolated
+    with patch.dict(os.environ, clear=True):
+        assert get_journal_directory().parent == isolated
 
 def test_cleared_before_fixture(request):
     with patch.dict(os.environ):
