@@ -293,12 +293,15 @@ def test_reread_waits_for_peer_that_is_slow_to_publish_its_digests(triad):
     assert not any("differ" in text for text in execute(triad.nodes[0], "reread")["warnings"])
 
 
-def test_reread_that_ends_signing_mismatch_does_not_report_it(triad):
+def test_reread_that_ends_signing_mismatch_does_not_report_it(triad, monkeypatch):
     for server in triad.nodes:
         store = server.node.store
         store.local = replace(store.local, signing_license=server.name)
     triad.world.advance(2)
     assert any("same names" in text for text in get_warnings(triad.nodes[0]))
+
+    signer = Mock(license_digest="same")
+    monkeypatch.setattr("palserver.config.files.loader._load_signer", lambda *_: signer)
     for server in triad.nodes:
         server.node.store.request_poll = lambda: None
     assert not any("same names" in text for text in execute(triad.nodes[0], "reread")["warnings"])
