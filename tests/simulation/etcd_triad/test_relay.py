@@ -231,6 +231,17 @@ def test_relayed_client_of_later_term_shows_rollback(triad):
     assert "snapshots" in " ".join(triad_control.get_warnings(triad.tertiary))
 
 
+@pytest.mark.parametrize("has_crashed", [False, True])
+def test_silent_master_is_logged_unless_it_is_replaced(triad, has_crashed):
+    triad.hold_messages(triad.primary)
+    if has_crashed:
+        triad.primary.crash()
+    with patch("palserver.triad.messaging.failure_log.log") as log:
+        triad.checkout(triad.add_client(["tertiary"]))
+        triad.advance(10)
+    assert log.warning.call_count == (not has_crashed)
+
+
 def test_lost_message_is_sent_again(triad):
     triad.hold_messages(triad.tertiary)
     triad.world.after(1, lambda: triad.release_messages(triad.tertiary, []))

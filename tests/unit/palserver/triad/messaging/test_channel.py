@@ -191,6 +191,15 @@ def test_failed_write_does_not_block_later_messages(process, master, standby, ca
     assert "Cannot write" in caplog.text
 
 
+def test_failed_write_of_previous_term_is_not_logged(process, standby, caplog):
+    process.cluster.state.is_full = True
+    standby.send(REQUEST)
+    standby.cluster = replace(standby.cluster, lineage=SeatTableLineage(WriteId(2, 0, "next")))
+    process.advance()
+    standby.log_deferred_failures()
+    assert caplog.messages == []
+
+
 @pytest.mark.parametrize("error", [TypeError, KeyError])
 @pytest.mark.parametrize("callback", ["on_request", "on_response", "on_batch"])
 def test_error_in_callback_is_logged_once_and_costs_no_other_message(

@@ -218,10 +218,13 @@ def test_denial_after_resend_may_have_acted(process, standby, resends, status, m
 
 @pytest.mark.parametrize("servers", [["primary"], ["primary", "local"]])
 @pytest.mark.parametrize("relayed, is_passed_on", [(CHECKOUT, False), (RENEWAL, True)])
-def test_grant_is_withheld_if_license_changed_in_transit(standby, servers, relayed, is_passed_on):
+@pytest.mark.parametrize("digest", ["amended", "renewed"])
+def test_grant_is_withheld_if_license_changed_in_transit(
+    standby, servers, relayed, is_passed_on, digest
+):
     future = standby.add(relayed)
     for server in servers:
-        setattr(standby, server, replace(getattr(standby, server), signing_license="renewed"))
+        setattr(standby, server, replace(getattr(standby, server), signing_license=digest))
     standby.respond()
     assert future.done() == is_passed_on
 
@@ -374,6 +377,16 @@ def test_unfinished_relay_is_logged_unless_client_left_early(
     standby.run(30)
     assert ("did not respond" in caplog.text) == is_logged
     assert ("limits on relaying" in caplog.text) == is_logged
+
+
+def test_response_that_overtakes_throttled_resend_is_not_logged_as_throttled(standby, caplog):
+    future = standby.add()
+    standby.forwarder.throttle.total.charge(standby.process.loop.time(), 10 * MAX_BYTES_PER_S)
+    standby.run(RESEND_S + 1)
+    standby.respond()
+    standby.run(30)
+    assert future.done()
+    assert "limits on relaying" not in caplog.text
 
 
 def test_successful_relay_is_not_logged(standby, caplog):
