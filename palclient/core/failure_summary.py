@@ -4,16 +4,9 @@ from __future__ import annotations
 
 from palclient.core.attempt_log import FailedAttemptLog, RequestAttempt
 from palclient.core.attempt_tracker import AttemptTracker
-from palclient.core.flow import (
-    FailureKind,
-    RequestFailure,
-)
+from palclient.core.flow import FailureKind, RequestFailure
 from palclient.core.node_table import NodeTable
-from palclient.core.protocol import (
-    ErrorReply,
-    Reply,
-    Request,
-)
+from palclient.core.protocol import ErrorReply, Reply, Request
 from palclient.core.routing import MasterUnavailableResult
 from palclient.models import Probe
 

@@ -6,25 +6,9 @@ from collections.abc import Collection, Iterator
 from math import inf
 
 from palclient.core.attempt_log import RequestAttempt
-from palclient.core.flow import (
-    FailureKind,
-    HttpResponse,
-    PendingRequest,
-    RequestFailure,
-)
-from palclient.core.protocol import (
-    NOT_SERVING,
-    UNAUTHORIZED,
-    ErrorReply,
-    RelayTarget,
-    Reply,
-)
-from palclient.core.topology import (
-    NodeFailed,
-    Topology,
-    TopologyTracker,
-    make_observation,
-)
+from palclient.core.flow import FailureKind, HttpResponse, PendingRequest, RequestFailure
+from palclient.core.protocol import NOT_SERVING, UNAUTHORIZED, ErrorReply, RelayTarget, Reply
+from palclient.core.topology import NodeFailed, Topology, TopologyTracker, make_observation
 from palclient.models import Role
 from palclient.values import replace
 

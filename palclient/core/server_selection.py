@@ -49,25 +49,21 @@ from palclient.core.protocol import (
     decode,
     encode,
 )
-from palclient.core.relay import (
-    RelayPlanner,
-)
+from palclient.core.relay import RelayPlanner
 from palclient.core.retry import JITTER
 from palclient.core.rollback import RollbackDetector
 from palclient.core.routing import MasterResponse, MasterUnavailableResult, RequestRoutingContext
 from palclient.core.search_limits import SearchLimits
 from palclient.core.status_request import StatusReply
-from palclient.core.topology import (
-    Topology,
-    is_current,
-)
+from palclient.core.topology import Topology, is_current
 
 
 class MasterSearch:
     """The state machine that decides which node to try next and interprets the responses.
 
     `dispatch.search_master` drives it in a loop, getting the requests to send from `next_step` and
-    passing each resulting event to `handle_event`.
+    passing each resulting event to `handle_event`. The components that it creates keep the records,
+    and never call back into it.
     """
 
     def __init__(

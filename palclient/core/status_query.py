@@ -24,17 +24,9 @@ from palclient.core.flow import (
     RequestFailure,
     TimerFired,
 )
-from palclient.core.json_fields import (
-    InvalidReplyError,
-)
+from palclient.core.json_fields import InvalidReplyError
 from palclient.core.lease_timing import CONNECT_TIMEOUT_S, ROUND_TRIPS_PER_ATTEMPT
-from palclient.core.protocol import (
-    ErrorReply,
-    RenewReply,
-    RenewRequest,
-    decode,
-    encode,
-)
+from palclient.core.protocol import ErrorReply, RenewReply, RenewRequest, decode, encode
 from palclient.core.relay_probe import RelayProbe
 from palclient.core.routing import MasterUnavailableResult, RequestRoutingContext
 from palclient.core.search_limits import DEADLINE_GRACE_S, NO_RESPONSE_POLL_INTERVAL_S
@@ -42,11 +34,7 @@ from palclient.core.servername_check import ServerNameFinding, check_topology, f
 from palclient.core.status_request import StatusReply, StatusRequest
 from palclient.core.topology import NodeFailed, Topology, TopologyTracker, make_observation
 from palclient.errors import TriadUnavailable
-from palclient.models import (
-    Endpoint,
-    NodeStatus,
-    TriadStatus,
-)
+from palclient.models import Endpoint, NodeStatus, TriadStatus
 from palclient.values import replace
 
 # How long a name's first address may delay a status query before the others are also queried.

@@ -7,11 +7,7 @@ from typing import Any, ClassVar
 
 from palclient.core import error_messages
 from palclient.core.dispatch import send_to_master
-from palclient.core.flow import (
-    NO_FEATURES,
-    Flow,
-    HttpResponse,
-)
+from palclient.core.flow import NO_FEATURES, Flow, HttpResponse
 from palclient.core.json_fields import (
     as_object,
     read_array,
@@ -21,18 +17,9 @@ from palclient.core.json_fields import (
     read_seconds,
     read_text,
 )
-from palclient.core.protocol import (
-    UNAUTHORIZED,
-    ErrorReply,
-    NodeInfo,
-)
+from palclient.core.protocol import UNAUTHORIZED, ErrorReply, NodeInfo
 from palclient.core.routing import MasterUnavailableResult, RequestRoutingContext
-from palclient.models import (
-    FeatureUsage,
-    Holder,
-    Reservation,
-    SeatHolder,
-)
+from palclient.models import FeatureUsage, Holder, Reservation, SeatHolder
 from palclient.values import Value, replace
 
 
