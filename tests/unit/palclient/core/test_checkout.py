@@ -363,6 +363,15 @@ def test_outage_while_queued_raises_checkout_timeout() -> None:
     assert triad.progress.may_hold_seats
 
 
+def test_lost_response_requires_checkin_despite_later_denials() -> None:
+    triad = triad_with_master(master_responding(ScriptedResponse(body=b"{"), SEATS_TAKEN))
+    triad.set_behavior("secondary", down())
+    triad.set_behavior("tertiary", down())
+    with pytest.raises(SeatsTaken):
+        triad.checkout(wait_s=2.5)
+    assert triad.progress.may_hold_seats
+
+
 def test_checkout_that_reached_no_server_needs_no_checkin() -> None:
     triad = ScriptedTriad()
     for role in ("primary", "secondary", "tertiary"):

@@ -168,16 +168,12 @@ def test_offer_is_accepted_after_each_possible_master_has_had_its_turn():
     assert delays_ms(search, SECONDARY) == [None]
 
 
-@pytest.mark.parametrize("timeout_s", [10, 0.4])
-def test_repeated_offer_does_not_cause_busy_loop(timeout_s):
-    search = search_with_master(timeout_s=timeout_s)
+def test_offer_in_reply_to_relay_request_does_not_cause_busy_loop():
+    search = search_with_master()
     search.fail(PRIMARY)
-    if timeout_s < 1:  # The first request was too short for a long poll.
-        search.respond(SECONDARY, OFFER)
-        search.advance_to(0.1)
     search.respond(SECONDARY, OFFER)
     search.advance_to(0.39)
-    assert SECONDARY not in [request.node for request in search.in_flight.values()]
+    assert search.request_times(SECONDARY) == [0]
 
 
 def test_offer_from_outdated_term_is_ignored():
@@ -200,6 +196,9 @@ def test_overloaded_master_is_not_bypassed():
     search.respond(PRIMARY, OVERLOADED)
     search.respond(SECONDARY, OFFER)
     search.advance_to(2.5)
+    # Repeating the offer does not skip the retry delay.
+    search.respond(SECONDARY, ELECTING | relays_to("primary"))
+    search.advance_to(2.9)
     assert delays_ms(search, SECONDARY) == [None, None]
 
 
@@ -283,6 +282,24 @@ def test_only_request_that_tried_master_postpones_its_retry(tried_ago_s, tried_a
     search.advance_to(1)
     search.respond(SECONDARY, GRANT | RELAYED)
     assert search.tracker.topology.relay.master_tried_at == tried_at
+
+
+def test_failure_of_recovered_standby_does_not_count_against_master():
+    search = search_with_master()
+    search.advance_to(0.06)
+    search.fail(SECONDARY)
+    search.advance_to(0.6)
+    search.respond(SECONDARY, OFFER)
+    search.respond(SECONDARY, GRANT | RELAYED)
+    assert search.tracker.topology.relay.master_tried_at == -inf
+
+
+def test_master_of_new_term_does_not_count_as_skipped():
+    search = search_with_relay()
+    search.respond(SECONDARY, OFFER, term=8)
+    search.advance_to(0.25)
+    search.respond(SECONDARY, GRANT | RELAYED, term=8)
+    assert search.tracker.topology.relay.master_tried_at == search.now
 
 
 def test_failed_relay_no_longer_delays_other_standby():
@@ -394,11 +411,11 @@ def test_single_pass_ends_with_one_relay_that_causes_no_handover():
     assert search.result.responding_nodes == 1
 
 
-@pytest.mark.parametrize("primary_body", [OVERLOADED, ELECTING | {"term": 8}])
-def test_single_pass_ignores_offer_if_master_responds_or_term_ends(primary_body):
+@pytest.mark.parametrize("node, body", [(PRIMARY, OVERLOADED), (TERTIARY, ELECTING | {"term": 8})])
+def test_single_pass_ignores_offer_if_master_responds_or_term_ends(node, body):
     search = SteppedMasterSearch(timeout_s=0)
     search.advance_to(0.1)
-    search.fail(TERTIARY)
+    search.fail(TERTIARY if node == PRIMARY else PRIMARY)
     search.respond(SECONDARY, ELECTING | relays_to("primary"))
-    search.respond(PRIMARY, primary_body)
+    search.respond(node, body)
     assert search.result.responding_nodes == 2

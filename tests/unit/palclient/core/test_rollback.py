@@ -4,8 +4,14 @@ from math import inf
 
 import pytest
 
+from palclient.core.flow import FlowStepBuilder
 from palclient.core.lease_timing import MAX_ATTEMPT_TIMEOUT_S
-from palclient.core.rollback import CONFIRMATION_PERIOD_S, POLL_INTERVAL_S, RollbackPoll
+from palclient.core.rollback import (
+    CONFIRMATION_PERIOD_S,
+    POLL_INTERVAL_S,
+    RollbackDetector,
+    RollbackPoll,
+)
 from palclient.core.topology import NodeFailed
 from palclient.errors import SeatsTaken, TriadUnavailable
 from palclient.models import Role
@@ -189,6 +195,21 @@ def test_denial_from_rolled_back_master_is_accepted():
         rolled_back_triad(restored_node("master", cluster_size=1, denies=True)).checkout(
             timeout_s=60
         )
+
+
+def test_confirming_poll_cancels_unfinished_requests_of_previous_poll():
+    tracker = make_tracker()
+    sender = make_node_info(term=3)
+    tracker.record_rejected_master(0, sender).majority_seen_at = 0
+    builder = FlowStepBuilder()
+    detector = RollbackDetector(tracker, builder, deadline=inf)
+    detector.check_stale_master(0, sender, CONFIRMATION_PERIOD_S - 1)
+    builder.build(wake_at=None)
+
+    detector.check_stale_master(0, sender, CONFIRMATION_PERIOD_S)
+    step = builder.build(wake_at=None)
+    assert step.cancel == (1, 2, 3)
+    assert [request.id for request in step.start] == [4, 5, 6]
 
 
 def start_status_poll(tracker, *, now, majority_seen_at=inf):

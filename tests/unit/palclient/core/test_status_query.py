@@ -10,9 +10,7 @@ import pytest
 from palclient.core.flow import FailureKind, PendingRequest
 from palclient.core.status_query import diagnose_servername, fetch_cluster, fetch_status
 from palclient.core.topology import NodeFailed
-from palclient.errors import (
-    TriadUnavailable,
-)
+from palclient.errors import TriadUnavailable
 from palclient.models import Role, TriadStatus
 from palclient.values import replace
 from tests.support.simulated.manual_search import (
@@ -230,6 +228,7 @@ def test_other_addresses_are_skipped_after_master_or_deadline(body, responded_at
     query.now += responded_at_s
     query.respond(0, body, ip_addresses=ADDRESSES)
     assert query.result.nodes[0].state == body["state"]
+    assert query.tracker.topology.nodes[0].role is Role.PRIMARY
 
 
 @pytest.mark.parametrize(

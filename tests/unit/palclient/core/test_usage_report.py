@@ -5,17 +5,8 @@ from __future__ import annotations
 import pytest
 
 from palclient.core.usage_report import fetch_usage
-from palclient.errors import (
-    CheckoutDenied,
-    NoServerReachable,
-    ProtocolError,
-    TriadUnavailable,
-)
-from tests.support.simulated.manual_search import (
-    PRIMARY,
-    SteppedMasterSearch,
-    make_tracker,
-)
+from palclient.errors import CheckoutDenied, NoServerReachable, ProtocolError, TriadUnavailable
+from tests.support.simulated.manual_search import PRIMARY, SteppedMasterSearch, make_tracker
 from tests.support.simulated.scripted_triad import (
     ScriptedTriad,
     denying_master,
