@@ -15,8 +15,13 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.support.processes.children import FAST_HEARTBEAT_S
+from tests.support.systems import skip_on_wine
 
-pytestmark = [pytest.mark.real, pytest.mark.long]
+pytestmark = [
+    pytest.mark.real,
+    pytest.mark.long,
+    skip_on_wine("the generator's pydantic, built with a recent Rust, does not load"),
+]
 
 OPENAPI_PATH = Path(__file__).resolve().parents[3] / "docs" / "reference" / "openapi.yaml"
 PACKAGE = "generated_from_openapi"

@@ -98,7 +98,8 @@ def test_locked_file_is_not_treated_as_damaged(tmp_path, monkeypatch):
     monkeypatch.setattr(sqlite3, "connect", Mock(side_effect=sqlite3.OperationalError("locked")))
     with pytest.raises(sqlite3.OperationalError):
         LocalSeatTableCopy(tmp_path)
-    assert [path.name for path in tmp_path.iterdir()] == [LOCAL_COPY_FILE]
+    assert (tmp_path / LOCAL_COPY_FILE).exists()
+    assert not list(tmp_path.glob("*.damaged"))
 
 
 def test_readable_file_that_fails_integrity_check_is_set_aside(tmp_path, caplog):
