@@ -29,7 +29,7 @@ import trustme
 
 from benchmarks import load, sites
 from benchmarks.pairs import ROOT, ValueRow
-from benchmarks.sites import KEY_EXCHANGE, NEW_SESSION_PREFIX, SiteCredentials
+from benchmarks.sites import KEY_EXCHANGE, NEW_SESSION_PREFIX, SiteCredentials, pin_key_exchange
 from palclient.core.lease_timing import attempt_timeout_s, renewal_due_at, valid_until
 from palclient.core.protocol import MAX_LONG_POLL_S
 from palclient.core.retry import RetryPolicy
@@ -84,7 +84,7 @@ HANDSHAKE_SAMPLES = 1_000
 CLIENT_TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 CLIENT_TLS.check_hostname = False
 CLIENT_TLS.verify_mode = ssl.CERT_NONE
-CLIENT_TLS.set_ecdh_curve(KEY_EXCHANGE)
+pin_key_exchange(CLIENT_TLS)
 
 
 def measure_outages(_rounds):
@@ -112,7 +112,7 @@ def measure_reconnects(rounds):
 
 def _measure_handshake_cpu_s(key_type):
     server_tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    server_tls.set_ecdh_curve(KEY_EXCHANGE)
+    pin_key_exchange(server_tls)
     trustme.CA(key_type=key_type).issue_cert(HOST, key_type=key_type).configure_cert(server_tls)
     return median(_handshake_cpu_s(CLIENT_TLS, server_tls) for _ in range(HANDSHAKE_SAMPLES))
 

@@ -62,7 +62,7 @@ def renew_steadily(deployment, lease_ids):
 def _connect(port, ca_file, requests):
     """Yield one connection for each request, each from a different address."""
     tls = ssl.create_default_context(cafile=ca_file)
-    tls.set_ecdh_curve(sites.KEY_EXCHANGE)
+    sites.pin_key_exchange(tls)
     for number, request in enumerate(requests):
         sock = load.connect(port, tls, f"127.1.{number // 250}.{number % 250 + 1}")
         sock.sendall(request)

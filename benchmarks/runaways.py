@@ -140,7 +140,7 @@ async def _flood_server(kind, port, seconds, headers, run):
     # Skip certificate verification, to leave more CPU time for generating load.
     tls.check_hostname = False
     tls.verify_mode = ssl.CERT_NONE
-    tls.set_ecdh_curve(sites.KEY_EXCHANGE)
+    sites.pin_key_exchange(tls)
     connected = asyncio.Semaphore(0)
 
     async def send_on_new_connection(requests):

@@ -49,6 +49,19 @@ Groups = {KEY_EXCHANGE}
 """
 
 
+def pin_key_exchange(context):
+    """Make a TLS context offer only `KEY_EXCHANGE`.
+
+    Early versions of Python 3.11 cannot select X25519. They offer the system's groups instead,
+    which start with X25519 by default. Server processes still accept no other group.
+    """
+    try:
+        context.set_ecdh_curve(KEY_EXCHANGE)
+    except ssl.SSLError:
+        if KEY_EXCHANGE != "X25519":
+            raise
+
+
 class SiteCredentials:
     """The signing keys, license and TLS certificate for a site's servers.
 
@@ -82,7 +95,7 @@ class SiteCredentials:
             authority.configure_trust(self.client_tls)
 
             # Pin the key exchange group here and in subprocesses, since it affects handshake cost.
-            self.client_tls.set_ecdh_curve(KEY_EXCHANGE)
+            pin_key_exchange(self.client_tls)
             openssl_conf = directory / "openssl.cnf"
             openssl_conf.write_text(OPENSSL_CONF)
             self.environment["OPENSSL_CONF"] = str(openssl_conf)

@@ -37,6 +37,10 @@ HOME_VARIABLES = ("HOME", "USERPROFILE")
 WINDOWS_DIRECTORIES = {"APPDATA": "AppData/Roaming", "LOCAL_APPDATA": "AppData/Local"}
 XDG_VARIABLES = ("XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME")
 
+TERMINAL_VARIABLES = ("COLUMNS", "LINES", "FORCE_COLOR", "NO_COLOR", "PY_COLORS", "PYTHON_COLORS")
+SUITE_OPTIONS = ("PALCLIENT_REWRITE", "PALCLIENT_SEEDS")
+"""Environment variables that configure the tests, not palclient."""
+
 HAS_FAILED = pytest.StashKey[bool]()
 HOME = pytest.StashKey[Path]()
 
@@ -111,6 +115,19 @@ def pytest_configure(config: pytest.Config) -> None:
             database=None,
         )
         settings.load_profile("untimed")
+
+
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """Hide the developer's proxy, terminal and palclient settings from tests and their children.
+
+    pytest has already chosen the colors of its own output.
+    """
+    patch = pytest.MonkeyPatch()
+    session.config.add_cleanup(patch.undo)
+    for name in list(os.environ):
+        is_client_setting = name.startswith("PALCLIENT_") and name not in SUITE_OPTIONS
+        if is_client_setting or name in TERMINAL_VARIABLES or name.lower().endswith("_proxy"):
+            patch.delenv(name)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -34,6 +34,7 @@ from tests.support.processes.children import (
     clean_environment,
     wait_until,
 )
+from tests.support.processes.scripts import write_python_executable
 from tests.support.stubs import faulty_servers
 
 pytestmark = pytest.mark.real
@@ -535,7 +536,7 @@ def test_ctrl_c_exits_with_130_without_traceback() -> None:
 # --- the demo -------------------------------------------------------------------------------------
 
 
-STUB_BROWSER_SCRIPT = """#!{python}
+STUB_BROWSER_SCRIPT = """
 import sys
 from pathlib import Path
 from urllib.request import urlopen
@@ -552,10 +553,7 @@ def test_demo_passes_all_its_checks_and_opens_browser(tmp_path: Path) -> None:
     With ``--page`` it waits for the browser, and exits automatically if there is no terminal.
     """
     browser = tmp_path / "browser"
-    browser.write_text(
-        STUB_BROWSER_SCRIPT.format(python=sys.executable, seen=str(tmp_path / "seen")), "utf-8"
-    )
-    browser.chmod(0o700)
+    write_python_executable(browser, STUB_BROWSER_SCRIPT.format(seen=str(tmp_path / "seen")))
 
     # Windows would open its real browser.
     page_flags = [] if sys.platform == "win32" else ["--page"]

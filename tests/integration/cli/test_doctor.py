@@ -26,6 +26,7 @@ from tests.support.processes.children import (
     WAIT_TIMEOUT_S,
     wait_until,
 )
+from tests.support.processes.scripts import quote_path
 from tests.support.stubs import faulty_servers
 
 pytestmark = pytest.mark.real
@@ -383,7 +384,7 @@ def test_flexnet_servers_are_diagnosed_from_lmstat_output(
         diagnoses = [doctor(servers=servers, lmstat=path, timeout=TIMEOUT_S)]
         if sys.platform != "win32":
             lmutil = tmp_path / "lmutil"
-            lmutil.write_text(f"#!/bin/sh\ncat '{path}'\n")
+            lmutil.write_text(f"#!/bin/sh\ncat {quote_path(path)}\n")
             lmutil.chmod(0o755)
             monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
             diagnoses.append(doctor(servers=servers, timeout=TIMEOUT_S))

@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from tests.support.processes.children import PythonProcess
+from tests.support.processes.scripts import write_python_executable
 
 pytestmark = [pytest.mark.real, pytest.mark.usefixtures("dialog_environ")]
 
@@ -16,7 +17,7 @@ from palclient.dialog.services.desktop import open_link
 sys.frozen, sys._MEIPASS = True, "/opt/sketch/_internal"
 print("opened", open_link("https://shop.example/buy?a=1&b=%s"), flush=True)
 """
-STUB_BROWSER = """#!{python}
+STUB_BROWSER = """
 import json, os, sys
 json.dump([sys.argv[1:], dict(os.environ)], open(sys.argv[0] + ".json", "w"))
 sys.exit({status})
@@ -34,8 +35,7 @@ def test_frozen_application_opens_browser_without_bundled_library_paths(
     then exits with ``exit_code``. PyInstaller saves the user's path in LD_LIBRARY_PATH_ORIG.
     """
     browser = tmp_path / "browser"
-    browser.write_text(STUB_BROWSER.format(python=sys.executable, status=exit_code))
-    browser.chmod(0o700)
+    write_python_executable(browser, STUB_BROWSER.format(status=exit_code))
     environment = {
         "BROWSER": str(browser),
         "PATH": str(tmp_path),  # hides any real browser
@@ -49,7 +49,7 @@ def test_frozen_application_opens_browser_without_bundled_library_paths(
     with PythonProcess(FROZEN_APPLICATION, environment=environment) as child:
         assert child.wait_for_line("opened") == f"opened {exit_code == 0}"
 
-    arguments, browser_environment = json.loads(browser.with_suffix(".json").read_text())
+    arguments, browser_environment = json.loads(browser.with_suffix(".py.json").read_text())
     assert arguments == ["https://shop.example/buy?a=1&b=%s"]
     assert browser_environment.get("LD_LIBRARY_PATH") == user_library_path
     assert browser_environment.get("QT_PLUGIN_PATH") is None

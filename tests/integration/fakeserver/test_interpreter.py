@@ -11,6 +11,7 @@ import pytest
 
 from fakeserver import FakeTriad, FakeTriadError
 from fakeserver.backends.interpreter import NODE_PROCESS_VARIABLE, find_interpreter
+from tests.support.processes.scripts import quote_path
 
 pytestmark = [
     pytest.mark.real,
@@ -46,7 +47,10 @@ def write_stub_executable(directory: Path, name: str) -> tuple[Path, Path]:
     log.touch()
     program.write_text(PROGRAM, "utf-8")
     executable.write_text(
-        STUB_SCRIPT.format(log=log, python=sys.executable, program=program), "utf-8"
+        STUB_SCRIPT.format(
+            log=quote_path(log), python=quote_path(sys.executable), program=quote_path(program)
+        ),
+        "utf-8",
     )
     executable.chmod(0o755)
     return executable, log

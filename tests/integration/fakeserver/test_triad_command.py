@@ -19,6 +19,7 @@ from tests.support import probing
 from tests.support.ports import free_ports
 from tests.support.probing import WAIT_TIMEOUT_S, wait_for
 from tests.support.processes.children import FAST_HEARTBEAT_S, SLOW_HEARTBEAT_S, PythonProcess
+from tests.support.processes.scripts import quote_path
 from tests.support.processes.windows_events import request_shutdown
 
 pytestmark = pytest.mark.real
@@ -144,7 +145,7 @@ def test_page_option_opens_browser_if_available(
     for name in ("BROWSER", "DISPLAY", "WAYLAND_DISPLAY"):
         monkeypatch.delenv(name, raising=False)
     url_file = tmp_path / "opened"
-    (tmp_path / "browser").write_text(f'#!/bin/sh\necho "$1" > {url_file}\n', "ascii")
+    (tmp_path / "browser").write_text(f'#!/bin/sh\necho "$1" > {quote_path(url_file)}\n')
     (tmp_path / "browser").chmod(0o700)
     if browser:
         monkeypatch.setenv("BROWSER", str(tmp_path / browser))

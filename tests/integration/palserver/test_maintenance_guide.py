@@ -12,6 +12,7 @@ import pytest
 from tests.integration.palserver.helpers import needs_root, write_config_file, write_tls_pem
 from tests.support.privileges import NOBODY
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
+from tests.support.processes.scripts import quote_path
 from tests.support.systems import needs_linux
 from tools.markdown import ROOT, blocks
 
@@ -38,9 +39,9 @@ def run_guide_commands(keyword, server, **replacements):
     replacements |= {"/etc/palserver": directory, "/var/lib/palserver": server.state_dir}
     replacements |= {"/var/backups": directory / "backups"}
     for old, new in replacements.items():
-        script = script.replace(old, str(new))
+        script = script.replace(old, quote_path(new))
     script = re.sub(r"(chown|-o|-u) palserver", r"\1 nobody", script)
-    check = f"{sys.executable} -m palserver check --state-dir {server.state_dir}"
+    check = f"{quote_path(sys.executable)} -m palserver check --state-dir {quote_path(server.state_dir)}"
     shell = ["sh", "-ec", script.replace("palserver check", check)]
     result = subprocess.run(
         shell, capture_output=True, text=True, timeout=WAIT_TIMEOUT_S, check=False

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import socket
 import subprocess
 import sys
@@ -61,7 +62,8 @@ def start_solver(tmp_path):
             server.settimeout(WAIT_TIMEOUT_S)
             (tmp_path / "solver.py").write_text(SOLVER_PROGRAM)
             port = server.getsockname()[1]
-            command_line = f'"{sys.executable}" "{tmp_path / "solver.py"}" {port} {signal_behavior}'
+            command = [sys.executable, str(tmp_path / "solver.py"), str(port), signal_behavior]
+            command_line = subprocess.list2cmdline(command) if IS_WINDOWS else shlex.join(command)
             script_path = tmp_path / "solver.bat"
             script_path.write_text(script.format(command_line))
 

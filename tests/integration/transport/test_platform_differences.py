@@ -23,8 +23,6 @@ from tests.support.stubs.scripted_nodes import StubMaster
 from tests.support.transport.calls import checkout_error_message, expect_response, make_request
 from tests.support.transport.tls import CA, trusted_server_context, with_tls
 
-pytestmark = pytest.mark.usefixtures("no_proxy_variables")
-
 
 def test_truststore_connects_during_stalled_handshake_without_resumption():
     """Check the workarounds for two limitations of the truststore library.

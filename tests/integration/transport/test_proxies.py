@@ -14,8 +14,6 @@ from tests.support.stubs.scripted_nodes import StubMaster
 from tests.support.transport.calls import checkout_error_message
 from tests.support.transport.httpx_calls import send_to_mock
 
-pytestmark = pytest.mark.usefixtures("no_proxy_variables")
-
 
 def test_proxy_precedence_is_argument_then_environment_then_ini(tmp_path, monkeypatch):
     ini = tmp_path / "client.ini"

@@ -12,6 +12,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.support.processes.children import FAST_HEARTBEAT_S, WAIT_TIMEOUT_S
+from tests.support.processes.scripts import quote_path
 from tools.markdown import ROOT, CodeBlock, run_blocks
 
 PAGE = ROOT / "docs" / "howto" / "redirect-clients.md"
@@ -25,7 +26,7 @@ Timeout=10
 """
 PALCLIENT_SHELL_FUNCTION = f"""
 palclient() {{
-    "{sys.executable}" -c 'import sys; from palclient.cli import main; sys.exit(main())' "$@"
+    {quote_path(sys.executable)} -c 'import sys; from palclient.cli import main; sys.exit(main())' "$@"
 }}
 """
 COMMAND_TIMEOUT_S = 60.0

@@ -11,6 +11,7 @@ from fakeserver.http.ports import CAN_RESERVE, ReservedPort
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.processes.console import ConsoleClient
+from tests.support.processes.scripts import quote_path
 from tests.support.processes.servers import HOST, ProtocolClient
 from tools.markdown import ROOT, run_blocks
 
@@ -137,7 +138,7 @@ class DocumentedCommandRunner:
         ports = {"27000": str(self.port), "8000": str(self._shop_port)}
         text = re.sub(r"\b(27000|8000)\b", lambda port: ports[port[0]], text)
         text = re.sub("lic1|localhost", HOST, text)
-        return text.replace("/opt/palserver", str(self._bin_dir)).replace("/etc/", "etc/")
+        return text.replace("/etc/", "etc/").replace("/opt/palserver", quote_path(self._bin_dir))
 
 
 def issue_requested_license(request_file, vendor="acme"):

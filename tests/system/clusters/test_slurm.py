@@ -11,6 +11,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.support.processes.children import wait_until
+from tests.support.processes.scripts import write_python_executable
 from tests.system.clusters.recipes import (
     GUIDE_PATH,
     THREE_SEAT_TRIAD,
@@ -27,9 +28,9 @@ pytestmark = [
 ]
 
 # The recipe's application. It exits with 0 once the file "go" exists, or with 3 after a signal.
-APPLICATION = f"""#!{sys.executable}
+APPLICATION = """
 import os, signal, sys
-signals = {{signal.SIGTERM, signal.SIGUSR1}}
+signals = {signal.SIGTERM, signal.SIGUSR1}
 signal.pthread_sigmask(signal.SIG_BLOCK, signals)
 print("started", flush=True)
 while not os.path.exists("go"):
@@ -67,8 +68,7 @@ class SlurmJob:
             script = script.replace("exec palclient", "srun palclient")
         # Use the shortest TTL, so that seats expire quickly.
         (directory / "job.sh").write_text(script.replace("--ttl 30", "--ttl 1"))
-        (directory / "simulate").write_text(APPLICATION)
-        (directory / "simulate").chmod(0o700)
+        write_python_executable(directory / "simulate", APPLICATION)
         # Options on the command line take precedence over those in the script.
         self.id = slurm.submit(
             f"--chdir={directory}",

@@ -18,6 +18,7 @@ from tests.support.etcd.managed_triad import (
 from tests.support.etcd.migration import StandaloneToTriadMigration
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.children import wait_until
+from tests.support.processes.scripts import quote_path
 from tests.support.processes.servers import run_palserver
 from tests.support.systems import needs_linux
 
@@ -185,7 +186,9 @@ def test_etcd_that_skips_minor_version_is_not_started(triad, tmp_path):
     program = tmp_path / "etcd"
     tertiary.stop()
     # This wrapper runs the real etcd, but reports version 3.99.1.
-    program.write_text(f'#!/bin/sh\n[ "$1" = --version ] && exec echo 3.99.1\nexec {ETCD} "$@"\n')
+    program.write_text(
+        f'#!/bin/sh\n[ "$1" = --version ] && exec echo 3.99.1\nexec {quote_path(ETCD)} "$@"\n'
+    )
     program.chmod(0o755)
     tertiary.command += ["--etcd-program", program]
     pids_before = started_etcd_pids(tertiary)
@@ -196,7 +199,7 @@ def test_etcd_that_skips_minor_version_is_not_started(triad, tmp_path):
     assert triad.checkout().status == 201
 
     # The server picks up a compatible etcd without a restart.
-    program.write_text(f'#!/bin/sh\nexec {ETCD} "$@"\n')
+    program.write_text(f'#!/bin/sh\nexec {quote_path(ETCD)} "$@"\n')
     wait_until_healthy(triad)
 
 
