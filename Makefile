@@ -1,5 +1,5 @@
 # Targets that need .venv create it first. Nothing outside this directory is changed, except that
-# some test-* targets install Debian packages when run as root.
+# some test-* targets install Debian packages or add a user when run as root.
 # Requires GNU make 3.81 (macOS) or later. To install without make, see docs/install.md.
 
 PYTHON ?= python3

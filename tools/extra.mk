@@ -5,7 +5,7 @@
 .PHONY: test-bundle-windows test-systemd pyz lock test-lowest test-newest test-pythons
 .PHONY: test-dialogs-windows test-desktop test-frozen test-restart test-proxies test-windows
 .PHONY: test-windows-system test-refusals test-powershell test-hosts linkcheck release-check
-.PHONY: test-clusters host-tools test-partial-failures test-handovers
+.PHONY: test-clusters host-tools test-partial-failures test-handovers test-archive
 
 define HELP_ALL
 
@@ -15,6 +15,7 @@ Build
 
 Specialized tests; each target installs the tools that it needs
   test-portable         every test that is not marked "slow" (15 min)
+  test-archive          demo and test as a new user, from an archive of HEAD (Linux; 7 min)
   test-hosts            three servers in separate network namespaces (Linux, root; 5 min)
   test-partial-failures 25 faults that affect one machine of a triad (Linux, root; 25 min)
   test-handovers        only an unreachable master and an unreachable etcd leader (2 min)
@@ -73,6 +74,9 @@ load: bench
 
 test-portable: $(READY)
 	$(PARALLEL) -m 'not slow'
+
+test-archive:
+	@sh tools/test_archive.sh
 
 test-all: lint docs
 	$(BIN)/python -m pytest
@@ -290,7 +294,8 @@ SYSTEM_TESTS := tests/unit/palclient/platforms tests/unit/palclient/redirect \
     tests/unit/palclient/cli/redirect/test_report_reader.py \
     tests/integration/platforms tests/integration/transport/test_transport.py \
     tests/integration/palserver/test_start.py tests/integration/palserver/test_storage.py \
-    tests/project/examples/test_services.py
+    tests/project/examples/test_services.py \
+    tests/unit/palserver --ignore=tests/unit/palserver/licensing
 
 test-windows-system: TESTS = $(SYSTEM_TESTS)
 test-windows-system: test-windows

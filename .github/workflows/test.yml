@@ -18,7 +18,7 @@ jobs:
       fail-fast: false
       matrix:
         targets: # the same targets as .ci/run
-          - test docs test-long
+          - test-archive docs test-long
           - test-python-latest
           - test-compat test-restart
           - test-triad

@@ -211,10 +211,18 @@ def test_api_check_detects_breaking_edit_to_stub(before, after):
     assert list(breaking_changes(original, edited))
 
 
-@pytest.mark.parametrize("ci,fail_or_skip", [("true", pytest.fail), ("", pytest.skip)])
-def test_missing_release_commit_fails_in_ci_and_skips_elsewhere(monkeypatch, ci, fail_or_skip):
+@pytest.mark.parametrize(
+    "ci, is_clone, fail_or_skip",
+    [("true", True, pytest.fail), ("", True, pytest.skip), ("true", False, pytest.skip)],
+)
+def test_missing_release_commit_fails_in_ci_and_skips_elsewhere(
+    monkeypatch, tmp_path, ci, is_clone, fail_or_skip
+):
     """A shallow clone must not silently disable the compatibility tests."""
     monkeypatch.setenv("CI", ci)
+    monkeypatch.setattr("tests.support.releases.ROOT", tmp_path)
+    if is_clone:
+        (tmp_path / ".git").mkdir()
     with pytest.raises(
         (pytest.fail.Exception, pytest.skip.Exception), match="unshallow"
     ) as exc_info:

@@ -139,12 +139,16 @@ def _extract_cached(commit, paths, name):
 
 
 def _git_archive(commit, paths):
-    """Return a ZIP archive of ``paths`` at a commit. If git fails, skip the test, or fail in CI."""
+    """Return a ZIP archive of ``paths`` at a commit.
+
+    If git fails, skip the test. In CI, fail instead, unless the source is not a clone at all.
+    """
     command = ["git", "archive", "--format=zip", commit, *paths]
     try:
         return subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout
     except (OSError, subprocess.CalledProcessError):
-        skip_or_fail = pytest.fail if os.environ.get("CI") else pytest.skip
+        requires_history = os.environ.get("CI") and (ROOT / ".git").exists()
+        skip_or_fail = pytest.fail if requires_history else pytest.skip
     wine_hint = (
         "gap of Wine: it has no git; `make test-compat` unpacks the releases. " if IS_WINE else ""
     )
