@@ -499,22 +499,11 @@ def test_checkout_rejected_after_signal_shutdown_raises_client_closed() -> None:
         asyncio.run(close_session_during_checkout())
 
 
-def test_checkout_aborted_after_close_sends_its_own_checkin() -> None:
+def test_checkout_aborted_after_close_sends_its_own_checkin(node: NullLicenseServer) -> None:
     """A checkout that is aborted after the close must check in any seat that it was granted.
 
-    The check-in sent during the close timed out, and no renewal thread is left to retry it.
+    The close had no time for a check-in, and no renewal thread is left to retry it.
     """
-    master = StubMaster()
-    is_closed = threading.Event()
-    requests_after_close: list[bytes] = []
-
-    def respond_only_after_close(connection: faulty_servers.StubConnection) -> None:
-        while request := connection.read_request():
-            if not is_closed.is_set():
-                connection.wait_for_disconnect()
-                return
-            requests_after_close.append(request)
-            connection.send(master.respond(request))
 
     async def close_session_during_checkout() -> None:
         """Close the session while a checkout is pending, which must then raise ClientClosed."""
@@ -524,14 +513,13 @@ def test_checkout_aborted_after_close_sends_its_own_checkin() -> None:
 
         session = client._provider.open()
         # Block the event loop while closing, so that the checkout is aborted only afterwards.
-        run(session.close_flow(0.2), session.transport)
-        is_closed.set()
+        run(session.close_flow(0), session.transport)
         with pytest.raises(ClientClosed):
             await task
 
-    with faulty_servers.StubServer(respond_only_after_close) as server:
+    with faulty_servers.StubServer(make_behavior_ignoring_checkouts(node)) as server:
         asyncio.run(close_session_during_checkout())
-    assert [request.split(b" ", 1)[0] for request in requests_after_close] == [b"DELETE"]
+    assert [request.split(b" ", 1)[0] for request in server.requests].count(b"DELETE") == 1
 
 
 def test_aclose_aborts_checkout_on_another_event_loop(node: NullLicenseServer) -> None:

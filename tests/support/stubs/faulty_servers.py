@@ -17,6 +17,7 @@ from types import TracebackType
 from typing import Self
 
 from tests.support.ports import closed_port as closed_port
+from tests.support.ports import listen_on_fresh_port
 from tests.support.stubs.null_node import build_response, complete_request_length
 
 MAX_CONNECTIONS = 2000  # per server
@@ -80,9 +81,11 @@ class StubServer:
     def __init__(self, behavior: Behavior, *, host: str = "127.0.0.1", port: int = 0) -> None:
         """Bind the port. Once started, the server calls ``behavior`` for each connection."""
         self._behavior = behavior
-        self._listener = socket.create_server(
-            (host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET, backlog=128
-        )
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        if port:
+            self._listener = socket.create_server((host, port), family=family, backlog=128)
+        else:
+            self._listener = listen_on_fresh_port(host, family=family, backlog=128)
         self.host = host
         self.port: int = self._listener.getsockname()[1]
         self.requests: list[bytes] = []
