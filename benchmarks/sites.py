@@ -1,13 +1,14 @@
 """Start servers as they run in production, with signed responses and optional TLS."""
 
 import json
+import logging
 import os
 import shutil
 import ssl
 import tempfile
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from hashlib import sha256
 from http.client import HTTPSConnection
 from pathlib import Path
@@ -52,14 +53,22 @@ Groups = {KEY_EXCHANGE}
 def pin_key_exchange(context):
     """Make a TLS context offer only `KEY_EXCHANGE`.
 
-    Early versions of Python 3.11 cannot select X25519. They offer the system's groups instead,
-    which start with X25519 by default. Server processes still accept no other group.
+    Early versions of Python 3.11 cannot select X25519. They offer the system's groups instead.
+    Server processes still accept no other group, but agreeing on it may take another round trip.
     """
     try:
         context.set_ecdh_curve(KEY_EXCHANGE)
     except ssl.SSLError:
         if KEY_EXCHANGE != "X25519":
             raise
+        _warn_of_unpinned_group()
+
+
+@cache
+def _warn_of_unpinned_group():
+    logging.getLogger(__name__).warning(
+        "This Python cannot select X25519, so TLS handshakes may cost more. Use a newer Python."
+    )
 
 
 class SiteCredentials:

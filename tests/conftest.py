@@ -118,7 +118,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:
-    """Hide the developer's proxy, terminal and palclient settings from tests and their children.
+    """Hide the developer's proxy, terminal and license settings from tests and their children.
 
     pytest has already chosen the colors of its own output.
     """
@@ -126,7 +126,8 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     session.config.add_cleanup(patch.undo)
     for name in list(os.environ):
         is_client_setting = name.startswith("PALCLIENT_") and name not in SUITE_OPTIONS
-        if is_client_setting or name in TERMINAL_VARIABLES or name.lower().endswith("_proxy"):
+        is_network_setting = name.upper().endswith(("_PROXY", "_LICENSE_FILE"))
+        if is_client_setting or is_network_setting or name in TERMINAL_VARIABLES:
             patch.delenv(name)
 
 

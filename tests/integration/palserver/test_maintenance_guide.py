@@ -41,7 +41,8 @@ def run_guide_commands(keyword, server, **replacements):
     for old, new in replacements.items():
         script = script.replace(old, quote_path(new))
     script = re.sub(r"(chown|-o|-u) palserver", r"\1 nobody", script)
-    check = f"{quote_path(sys.executable)} -m palserver check --state-dir {quote_path(server.state_dir)}"
+    python = quote_path(sys.executable)
+    check = f"{python} -m palserver check --state-dir {quote_path(server.state_dir)}"
     shell = ["sh", "-ec", script.replace("palserver check", check)]
     result = subprocess.run(
         shell, capture_output=True, text=True, timeout=WAIT_TIMEOUT_S, check=False

@@ -26,7 +26,8 @@ Timeout=10
 """
 PALCLIENT_SHELL_FUNCTION = f"""
 palclient() {{
-    {quote_path(sys.executable)} -c 'import sys; from palclient.cli import main; sys.exit(main())' "$@"
+    {quote_path(sys.executable)} \\
+        -c 'import sys; from palclient.cli import main; sys.exit(main())' "$@"
 }}
 """
 COMMAND_TIMEOUT_S = 60.0
@@ -42,7 +43,8 @@ def run_documented_command(
     command, and reversed in the output.
     """
     for sample, actual in substitutions.items():
-        command = command.replace(sample, actual)
+        is_path = sample.startswith("/")
+        command = command.replace(sample, quote_path(actual) if is_path else actual)
     result = subprocess.run(
         ["sh", "-c", PALCLIENT_SHELL_FUNCTION + command],
         cwd=directory,
