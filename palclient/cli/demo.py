@@ -148,7 +148,8 @@ def _run_steps(timeline: DemoTimeline, triad: FakeTriad, ini: Path) -> None:
     triad.write_ini(ini)
     timeline.add_step(f"INI file written: SERVERNAME={triad.servername}")
     events: list[Event] = []
-    with Client(ini=ini, on_event=events.append) as client:
+    # The user's TLS and proxy settings are meant for real servers.
+    with Client(ini=ini, tls=False, proxy="none", on_event=events.append) as client:
         start_s = monotonic()
         with client.checkout(FEATURE) as lease:
             text = f"seat checked out: {FEATURE}, lease time {lease.grant.ttl_s:g} s"

@@ -563,12 +563,13 @@ def test_demo_passes_all_its_checks_and_opens_browser(tmp_path: Path) -> None:
         f"fakeserver.FakeTriad = functools.partial(fakeserver.FakeTriad,"
         f" heartbeat_s={FAST_HEARTBEAT_S})\n"
     )
+    settings_for_real_servers = {"PALCLIENT_TLS": "yes", "PALCLIENT_PROXY": "http://127.0.0.1:9"}
     with PythonProcess(
         set_heartbeat_code + CLI_MAIN_CODE,
         "demo",
         "--json",
         *page_flags,
-        environment={"BROWSER": str(browser)},
+        environment={"BROWSER": str(browser), **settings_for_real_servers},
     ) as child:
         assert child.wait_for_exit(2 * WAIT_TIMEOUT_S) == 0, child.stdout_lines
 
