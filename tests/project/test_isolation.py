@@ -49,6 +49,12 @@ exec(WRITE)  # during the collection
 def test_child_process_writes():
     subprocess.run([sys.executable, "-c", WRITE], check=True)
 """
+ENVIRONMENT_TEST = """
+import os
+
+def test_only_option_of_suite_is_inherited():
+    assert [name for name in os.environ if os.environ[name] == "inherited"] == ["PALCLIENT_REWRITE"]
+"""
 USER_DIRECTORY_TEST = """
 import platformdirs
 from palclient.directories import find_state_directory
@@ -101,3 +107,9 @@ def test_suite_leaves_no_files_in_real_home_directory(tmp_path):
     environment = dict.fromkeys([*names, "WIN_PD_OVERRIDE_LOCAL_APPDATA"], str(home))
     assert "1 passed" in run_pytest(tmp_path, HOME_WRITING_TEST, **environment)
     assert not list(home.iterdir())
+
+
+def test_settings_of_developer_are_hidden_from_tests(tmp_path):
+    names = ["http_proxy", "ALL_PROXY", "NO_COLOR", "COLUMNS", "PALCLIENT_TLS", "LM_LICENSE_FILE"]
+    environment = dict.fromkeys([*names, "PALCLIENT_REWRITE"], "inherited")
+    assert "1 passed" in run_pytest(tmp_path, ENVIRONMENT_TEST, **environment)
