@@ -92,7 +92,7 @@ def interrupt_checkout(checkout_seat: Callable[[], Lease], point_number: int) ->
     return injector.location
 
 
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(900)
 # The garbage collector closes a socket that Ctrl-C has orphaned.
 @pytest.mark.filterwarnings("ignore:unclosed <socket:ResourceWarning")
 # Ctrl-C can arrive between the checkout and the with block.

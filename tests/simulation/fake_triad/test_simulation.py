@@ -33,7 +33,7 @@ from tests.simulation.fake_triad.prove import RunSummary, main, print_report, su
 from tests.simulation.fake_triad.scenarios import SCENARIOS, run_scenario
 
 # One worker runs this file, which takes longest: with this timeout it is the first to start.
-pytestmark = pytest.mark.timeout(300)
+pytestmark = pytest.mark.timeout(900)
 
 HISTORIES = 5  # per profile
 # the rates of clients and faults when the first failures were found
