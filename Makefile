@@ -3,6 +3,8 @@
 # Requires GNU make 3.81 (macOS) or later. To install without make, see docs/install.md.
 
 PYTHON ?= python3
+# A path may contain spaces, so it is quoted. A command with arguments is not.
+RUN_PYTHON = $(if $(shell test -f "$(PYTHON)" && echo path),"$(PYTHON)",$(PYTHON))
 
 VENV  := .venv
 BIN   := $(VENV)/bin
@@ -57,18 +59,18 @@ REQUIREMENTS := requirements/dev.txt
 # pip uses the machine's own settings (mirrors, proxies, certificates). The hashes in the
 # requirements define which files are accepted.
 $(READY): $(REQUIREMENTS) pyproject.toml
-	@command -v $(PYTHON) >/dev/null || \
-	    { echo '$(PYTHON) is not on the PATH. Install Python 3.11 or later,' \
+	@command -v $(RUN_PYTHON) >/dev/null || \
+	    { echo "$(PYTHON) is not on the PATH. Install Python 3.11 or later," \
 	        'or set its path: make PYTHON=/path/to/python3' >&2; exit 1; }
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
-	    { echo "palclient needs Python 3.11 or later; $(PYTHON) is $$($(PYTHON) -V 2>&1)." \
+	@$(RUN_PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
+	    { echo "palclient needs Python 3.11 or later; $(PYTHON) is $$($(RUN_PYTHON) -V 2>&1)." \
 	        'Select another one: make PYTHON=python3.12' >&2; exit 1; }
-	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || \
-	    { echo '$(PYTHON) cannot create virtual environments.' \
+	@$(RUN_PYTHON) -c 'import ensurepip, venv' 2>/dev/null || \
+	    { echo "$(PYTHON) cannot create virtual environments." \
 	        'On Debian and Ubuntu: apt install python3-venv' >&2; exit 1; }
-	@echo "Installing $(REQUIREMENTS) into $(VENV), with $$($(PYTHON) -V 2>&1)."
+	@echo "Installing $(REQUIREMENTS) into $(VENV), with $$($(RUN_PYTHON) -V 2>&1)."
 	@# uv creates environments without pip.
-	@$(BIN)/python -c 'import pip' 2>/dev/null || $(PYTHON) -m venv --clear $(VENV)
+	@$(BIN)/python -c 'import pip' 2>/dev/null || $(RUN_PYTHON) -m venv --clear $(VENV)
 	@$(BIN)/python -m $(PIP_INSTALL) --require-hashes -r $(REQUIREMENTS)
 	@$(BIN)/python -m $(PIP_INSTALL) --no-deps --no-build-isolation --editable .
 	@touch $@
@@ -110,7 +112,7 @@ test-compat: $(READY) etcd
 	$(BIN)/python -m pytest -n 2 --dist loadscope tests/compat
 
 etcd:
-	@sh tools/install_etcd.sh '$(CURDIR)/build/etcd'
+	@sh tools/install_etcd.sh "$$PWD/build/etcd"
 
 # Each etcd member preallocates 128 MB, so keeping every test's directory would take over 10 GB.
 DELETE_PASSED := -o tmp_path_retention_policy=failed
@@ -159,7 +161,7 @@ LATEST         := $(VENV)-latest
 
 # The development tools stay pinned, so that a new lint rule cannot fail this target.
 test-python-latest: etcd
-	@python=$$(sh tools/install_python.sh $(LATEST_VERSION) '$(CURDIR)/build') && \
+	@python=$$(sh tools/install_python.sh $(LATEST_VERSION) "$$PWD/build") && \
 	    $(MAKE) --no-print-directory VENV=$(LATEST) PYTHON="$$python" venv
 	$(LATEST)/bin/python -m $(PIP_INSTALL) --upgrade --upgrade-strategy eager \
 	    --no-build-isolation --editable '.[cli,fakeserver,server,signing,tls]'
@@ -207,8 +209,8 @@ docs:
 # The client is measured in $(VENV)-plain, which has none of the optional packages.
 bench: $(READY) $(BASELINE:%=build/baseline-%/.venv/.ready)
 	@$(MAKE) -s --no-print-directory VENV=$(VENV)-plain REQUIREMENTS=requirements/demo.txt venv
-	@PLAIN_PYTHON='$(abspath $(VENV)-plain)/bin/python' \
-	    BASELINE_PYTHON='$(BASELINE:%=$(CURDIR)/build/baseline-%/.venv/bin/python)' \
+	@PLAIN_PYTHON="$(abspath $(VENV)-plain)/bin/python" \
+	    BASELINE_PYTHON="$(BASELINE:%=$$PWD/build/baseline-%/.venv/bin/python)" \
 	    $(BIN)/python -m benchmarks $(ROUNDS:%=--rounds %) $(PARTS)
 
 build/baseline-%/.venv/.ready:

@@ -85,7 +85,7 @@ test-all: lint docs
 
 $(VENV)-mutants/.ready: $(VENV)-%/.ready: requirements/%.txt
 	@echo 'Installing $< into $(@D).'
-	@$(PYTHON) -m venv --clear $(@D)
+	@$(RUN_PYTHON) -m venv --clear $(@D)
 	@$(@D)/bin/python -m $(PIP_INSTALL) --require-hashes -r $<
 	@touch $@
 
@@ -122,14 +122,14 @@ races: $(READY)
 	$(BIN)/python -m pytest -n auto --dist loadscope -p tests.support.plugins.race_delays --late=tests -m 'not slow' $(TESTS)
 	$(BIN)/python -m pytest -n auto --dist loadscope -p tests.support.plugins.race_delays --late=threads -m 'not slow' $(TESTS)
 
-BUBBLEWRAP := $(CURDIR)/build/bubblewrap
+BUBBLEWRAP := $$PWD/build/bubblewrap
 
 # Options: MUTANTS=40 (per area) SEED=1 AREAS='loans palclient/formats/ini.py' TESTS=tests/unit
 # The default value of TESTS, which is meant for other targets, is ignored.
 mutants: $(READY) $(VENV)-mutants/.ready
-	@command -v bwrap >/dev/null || test -x '$(BUBBLEWRAP)/bin/bwrap' || \
+	@command -v bwrap >/dev/null || test -x "$(BUBBLEWRAP)/bin/bwrap" || \
 	    test "$$(uname -s)" != Linux || ! command -v micromamba >/dev/null || \
-	    micromamba create -q -y -p '$(BUBBLEWRAP)' --override-channels -c conda-forge bubblewrap || true
+	    micromamba create -q -y -p "$(BUBBLEWRAP)" --override-channels -c conda-forge bubblewrap || true
 	@PATH="$$PATH:$(BUBBLEWRAP)/bin" $(VENV)-mutants/bin/python -m tools.mutation.run \
 	    $(MUTANTS:%=--mutants %) $(SEED:%=--seed %) $(AREAS:%='%') \
 	    $(if $(filter file,$(origin TESTS)),,$(TESTS:%=--tests '%'))
@@ -151,7 +151,7 @@ GLIBC         ?= 2.28
 bundle: $(BUNDLE_PYTHON)
 
 $(BUNDLE_PYTHON):
-	CONDA_OVERRIDE_GLIBC=2.28 micromamba create -q -y -p '$(abspath $(VENV))-bundle-python' \
+	CONDA_OVERRIDE_GLIBC=2.28 micromamba create -q -y -p "$(abspath $(VENV))-bundle-python" \
 	    --override-channels -c conda-forge python=3.13
 else
 BUNDLE        := $(VENV)-bundle
@@ -161,21 +161,21 @@ endif
 # The bundle's environment has no development tools, so they cannot end up in the zip.
 # Options: ETCD=path/to/etcd GLIBC=2.34
 bundle:
-	@PYTHONPATH='$(CURDIR)/tools/bundle/old_wheels' $(MAKE) -s --no-print-directory \
-	    VENV=$(BUNDLE) PYTHON='$(BUNDLE_PYTHON)' REQUIREMENTS=requirements/bundle.txt venv
+	@PYTHONPATH="$$PWD/tools/bundle/old_wheels" $(MAKE) -s --no-print-directory \
+	    VENV=$(BUNDLE) PYTHON="$(BUNDLE_PYTHON)" REQUIREMENTS=requirements/bundle.txt venv
 	@$(BUNDLE)/bin/python -m tools.bundle $(if $(ETCD),--etcd '$(ETCD)') $(GLIBC:%=--glibc %)
 
 test-bundle: $(READY) bundle
 	TEST_BUNDLE=1 $(BIN)/python -m pytest tests/system/packaging/bundle/test_bundle.py
 
 test-bundle-windows:
-	@PYTHON='$(PYTHON)' tools/wine.sh setup
+	@PYTHON="$(PYTHON)" tools/wine.sh setup
 	tools/wine.sh python -m tools.bundle
 	TEST_BUNDLE=1 tools/wine.sh python -m pytest tests/system/packaging/bundle/test_bundle.py
 
 test-systemd: $(READY) bundle
 	@sh tools/make_guest.sh build/guest
-	TEST_BUNDLE=1 GUEST='$(CURDIR)/build/guest' $(BIN)/python -m pytest -s tests/system/packaging/bundle/test_systemd.py
+	TEST_BUNDLE=1 GUEST="$$PWD/build/guest" $(BIN)/python -m pytest -s tests/system/packaging/bundle/test_systemd.py
 
 PYZ ?= palclient-redirect.pyz
 
@@ -219,7 +219,7 @@ lock: $(READY) $(UV)
 
 $(UV): requirements/lock.txt
 	@echo 'Creating $(VENV)-lock, which contains only uv.'
-	@$(PYTHON) -m venv $(VENV)-lock
+	@$(RUN_PYTHON) -m venv $(VENV)-lock
 	@$(VENV)-lock/bin/python -m $(PIP_INSTALL) --require-hashes -r requirements/lock.txt
 	@touch $@
 
@@ -245,16 +245,16 @@ test-newest: $(UV)
 PYTHONS    ?= python3.12 python3.13 python3.14 python3.15
 PYENV_ROOT ?= $(HOME)/.pyenv
 FIND_PYTHON = executable=; \
-	for python in $$name $(PYENV_ROOT)/versions/$${name\#python}.*/bin/python3; do \
-	    if $$python -c '' 2>/dev/null; then executable=$$python; break; fi; \
+	for python in "$$name" "$(PYENV_ROOT)"/versions/$${name\#python}.*/bin/python3; do \
+	    if "$$python" -c '' 2>/dev/null; then executable=$$python; break; fi; \
 	done
 
 test-pythons:
 	@status=0; for name in $(PYTHONS); do \
 	    $(FIND_PYTHON); \
 	    if test -z "$$executable"; then echo "$$name was not found, and is not tested."; continue; fi; \
-	    version=$$($$executable -c 'import sys; print("%d.%d" % sys.version_info[:2])'); \
-	    $(TEST_WITH)-$$version PYTHON=$$executable || status=1; \
+	    version=$$("$$executable" -c 'import sys; print("%d.%d" % sys.version_info[:2])'); \
+	    $(TEST_WITH)-$$version PYTHON="$$executable" || status=1; \
 	done; exit $$status
 
 # --------------------------------------------------------------------- other platforms and programs
@@ -262,7 +262,7 @@ test-pythons:
 # Uses a separate Wine installation, because the test changes its display and restarts it.
 test-dialogs-windows: export WINE_HOME = $(CURDIR)/$(VENV)-wine-dialogs
 test-dialogs-windows: desktop-tools
-	@PYTHON='$(PYTHON)' tools/wine.sh setup qt
+	@PYTHON="$(PYTHON)" tools/wine.sh setup qt
 	TEST_WINE=1 REQUIRE_DESKTOP=1 $(DESKTOP)/bin/python -m pytest tests/system/packaging/frozen/test_windows.py
 
 test-desktop: test-gui
@@ -278,14 +278,14 @@ test-restart: $(READY)
 	$(if $(HISTORIES),$(BIN)/python -m tests.simulation.recovery --real --histories $(HISTORIES) $(SEED:%=--seed %))
 
 test-proxies: $(READY)
-	@sh tools/install_proxies.sh '$(CURDIR)/build/proxies'
-	REQUIRE_PROXIES=1 PATH="$(CURDIR)/build/proxies/bin:$$PATH" $(BIN)/python -m pytest tests/system/proxies
+	@sh tools/install_proxies.sh "$$PWD/build/proxies"
+	REQUIRE_PROXIES=1 PATH="$$PWD/build/proxies/bin:$$PATH" $(BIN)/python -m pytest tests/system/proxies
 
 TESTS ?= tests
 
 # One test at a time: all programs under Wine share one process for their system calls.
 test-windows:
-	@PYTHON='$(PYTHON)' tools/wine.sh setup
+	@PYTHON="$(PYTHON)" tools/wine.sh setup
 	tools/wine.sh python -m pytest -m 'not slow' --timeout 900 $(TESTS)
 
 # The tests that depend on the operating system. None may rely on a 0.1 s heartbeat.
@@ -304,11 +304,11 @@ test-windows-system: test-windows
 test-refusals: $(READY)
 	$(PARALLEL) -p tests.support.plugins.slow_refusals -m 'not slow' $(TESTS)
 
-POWERSHELL := $(CURDIR)/build/powershell
+POWERSHELL := $$PWD/build/powershell
 
 test-powershell: $(READY)
-	@command -v pwsh >/dev/null || test -x '$(POWERSHELL)/bin/pwsh' || \
-	    micromamba create -q -y -p '$(POWERSHELL)' --override-channels -c conda-forge 'powershell>=7' \
+	@command -v pwsh >/dev/null || test -x "$(POWERSHELL)/bin/pwsh" || \
+	    micromamba create -q -y -p "$(POWERSHELL)" --override-channels -c conda-forge 'powershell>=7' \
 	    || { echo 'Install PowerShell 7, or micromamba, which fetches it.' >&2; exit 1; }
 	REQUIRE_POWERSHELL=1 PATH="$$PATH:$(POWERSHELL)/bin" $(BIN)/python -m pytest \
 	    tests/project/docs/test_windows_page.py tests/unit/palclient/cli/test_completion.py
@@ -341,7 +341,7 @@ RELEASE := $(VENV)-release
 
 release-check:
 	@$(MAKE) -s --no-print-directory VENV=$(RELEASE) REQUIREMENTS=requirements/release.txt venv
-	@set --; for name in $(PYTHON) $(PYTHONS); do \
+	@set --; for name in $(RUN_PYTHON) $(PYTHONS); do \
 	    $(FIND_PYTHON); \
 	    if test -n "$$executable"; then set -- "$$@" "$$executable"; \
 	    else echo "$$name was not found, and is not tested."; fi; \
