@@ -228,6 +228,13 @@ def child_tmpdir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TMPDIR", str(tmp_path))
 
 
+@pytest.fixture
+def plain_unit_program(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep this Python out of systemd units, which cannot run a path that contains a quote."""
+    command = ["/bin/sh", "-m", "palserver"]
+    monkeypatch.setattr("palserver.install.systemd.get_palserver_command", lambda: command)
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Start with the longest tests, so that short ones fill the gaps at the end.
 

@@ -42,6 +42,7 @@ def test_palserver_requires_state_dir_option_without_home(tmp_path, capsys):
     assert str(tmp_path) in capsys.readouterr().err
 
 
+@pytest.mark.usefixtures("plain_unit_program")
 def test_service_command_requires_user_option_if_user_name_is_unknown(tmp_path, capsys):
     flags = ["service", "--state-dir", str(tmp_path)]
     assert palserver.cli.main(flags) == 2

@@ -96,6 +96,7 @@ def test_service_rejects_executable_path_with_quote_or_backslash(directory, monk
 
 @needs_posix("units of systemd")
 @pytest.mark.usefixtures("unit_dir")
+@pytest.mark.usefixtures("plain_unit_program")
 def test_install_succeeds_with_warning_if_server_key_is_missing(server, capsys):
     """This happens if the license was saved in a different directory than the key."""
     key_file = init_and_issue_license(server)
@@ -122,6 +123,7 @@ def test_install_warns_if_account_cannot_read_server_key(server, monkeypatch, ca
 
 
 @needs_posix("units of systemd")
+@pytest.mark.usefixtures("plain_unit_program")
 def test_service_accepts_domain_account_and_rejects_invalid_user_name(run_command):
     assert (
         "\nUser=svc@corp.example\n" in run_command("service", "--user", "svc@corp.example").output
@@ -130,6 +132,7 @@ def test_service_accepts_domain_account_and_rejects_invalid_user_name(run_comman
 
 
 @needs_posix("units of systemd")
+@pytest.mark.usefixtures("plain_unit_program")
 def test_only_first_install_warns_of_occupied_port(server, unit_dir, capsys):
     """Afterwards, the port may be occupied by the service itself."""
     server.start()

@@ -4,6 +4,7 @@ import re
 import socket
 import subprocess
 import sys
+from subprocess import list2cmdline
 from unittest.mock import Mock
 
 import pytest
@@ -14,6 +15,7 @@ from palclient.licenses.file.signing import read_key
 from palserver.install import systemd
 from palserver.install.program import split_windows_command
 from tests.integration.palserver.helpers import needs_root, write_config_file, write_tls_pem
+from tests.support.processes.scripts import quote_for_unit
 from tests.support.processes.servers import HOST
 from tests.support.systems import needs_linux
 
@@ -44,7 +46,7 @@ def read_unit_file():
 
 def strip_etcd_flag(command_line):
     """Remove ``--etcd-program``, which the installer adds if etcd happens to be on the PATH."""
-    return re.sub(r" --etcd-program \S+", "", command_line)
+    return re.sub(r' --etcd-program ("[^"]*"|\S+)', "", command_line)
 
 
 @pytest.mark.usefixtures("systemctl")
@@ -111,9 +113,9 @@ def test_reinstall_with_settings_file_keeps_account_and_state_dir(server, run_cl
     exit_code, output = run_cli("service", "--install", "--config", ini)
     assert exit_code == 0
     assert "Warning" not in output
-    assert (
-        f"User=nobody\nExecStart=/opt/palserver run --config {ini} --state-dir {server.state_dir}\n"
-        in strip_etcd_flag(read_unit_file())
+    arguments = f"--config {quote_for_unit(ini)} --state-dir {quote_for_unit(server.state_dir)}"
+    assert f"User=nobody\nExecStart=/opt/palserver run {arguments}\n" in strip_etcd_flag(
+        read_unit_file()
     )
 
 
@@ -234,7 +236,9 @@ def test_failed_windows_reinstall_restores_previous_service(server, monkeypatch,
     """The mocked service manager fails to start the new service, then starts the previous one."""
     services = Mock()
     account = "NT AUTHORITY\\LocalService"
-    flags = f"--license {server.license_file} --state-dir {server.state_dir} --ttl 50"
+    flags = list2cmdline(
+        ["--license", server.license_file, "--state-dir", server.state_dir, "--ttl", "50"]
+    )
     previous_command = services.read_command.return_value = (
         f"palserver.exe service --hosted --name=a {flags}"
     )
@@ -257,7 +261,7 @@ def test_failed_windows_reinstall_restores_previous_service(server, monkeypatch,
 
     install_call, restore_call = services.configure.call_args_list
     assert strip_etcd_flag(install_call.args[1]).endswith(
-        f"--config {ini} --state-dir {server.state_dir}"
+        list2cmdline(["--config", ini, "--state-dir", server.state_dir])
     )
     assert install_call.kwargs["account"] == account
     assert restore_call.args[1] == previous_command

@@ -23,7 +23,7 @@ from palserver.install import systemd
 from palserver.process import LicenseServer
 from palserver.state_dir import directory
 from tests.support.processes.children import WAIT_TIMEOUT_S
-from tests.support.processes.servers import HOST, ServerProcess, run_palserver
+from tests.support.processes.servers import HOST, ServerProcess
 from tests.support.systems import is_private, needs_linux, needs_posix
 
 pytestmark = pytest.mark.real
@@ -295,9 +295,11 @@ def test_reread_prefers_running_service_over_stale_user_state_dir(
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd is not installed")
 @needs_linux("systemd")
 @pytest.mark.parametrize("flags", [[], ["--user", "daemon"]])
-def test_unit_file_escapes_paths_and_passes_systemd_verify(flags, tmp_path):
+@pytest.mark.usefixtures("plain_unit_program")
+def test_unit_file_escapes_paths_and_passes_systemd_verify(flags, tmp_path, capsys):
     unit = tmp_path / "palserver.service"
-    unit.write_text(run_palserver("service", "--license", '/a b/50%n "$HOME".dat', *flags).stdout)
+    assert server_cli.main(["service", "--license", '/a b/50%n "$HOME".dat', *flags]) == 0
+    unit.write_text(capsys.readouterr().out)
     assert r'--license "/a b/50%%n \"$$HOME\".dat" --state-dir' in unit.read_text()
     result = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, check=True)
     assert b"palserver" not in result.stderr
@@ -315,6 +317,7 @@ def test_server_notifies_systemd_when_ready(server, monkeypatch):
 
 
 @needs_posix("units of systemd")
+@pytest.mark.usefixtures("plain_unit_program")
 def test_uninstall_removes_palserver_unit_but_refuses_unrelated_unit(server, tmp_path, monkeypatch):
     calls = []
     monkeypatch.setattr(systemd, "UNIT_DIR", tmp_path)

@@ -93,7 +93,7 @@ def test_run_prints_summary_and_working_undo_command(redirect_cli: RedirectComma
         "1 file: 1 changed, 0 already right, 0 skipped, 0 failed.\nTo undo: palclient redirect"
         " --undo "
     )
-    journal = result.out.split()[-1]
+    journal = result.out.partition("--undo ")[2].strip("'\"\n")
     assert result.err == f"Journal: {journal}\n"
     assert journal.startswith(str(redirect_cli.directory / "state"))
 

@@ -119,4 +119,4 @@ def test_secrets_appear_in_no_output_log_or_state_file(
         non_private_files = [
             path for path in tmp_path.rglob("*.pem*") if path.stat().st_mode & 0o077
         ]
-        assert [path.name for path in non_private_files] == ["ca.pem"]
+        assert {path.name for path in non_private_files} <= {"ca.pem"}

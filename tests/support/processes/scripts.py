@@ -3,10 +3,17 @@
 import shlex
 import sys
 
+from palserver.install import systemd
+
 
 def quote_path(path):
     """Return ``path`` as one word of a POSIX shell."""
     return shlex.quote(str(path))
+
+
+def quote_for_unit(path):
+    """Return ``path`` as it appears among the arguments in a systemd unit."""
+    return systemd._quote(str(path).replace("$", "$$"))
 
 
 def write_python_executable(path, source):

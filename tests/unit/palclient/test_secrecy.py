@@ -243,6 +243,7 @@ def run_service_command(capsys, *flags):
 
 @pytest.mark.parametrize("key", [MEMORABLE_KEY, "the-design-office-$50%"], ids=["plain", "escaped"])
 @pytest.mark.parametrize("flag", ["--server-key", "--state-dir", "--listen"])
+@pytest.mark.usefixtures("plain_unit_program")
 def test_service_unit_redacts_key_listed_in_access_keys_file(flag, key, capsys):
     Path("keys.txt").write_text(f"{key}\n")
     output = run_service_command(capsys, "--access-keys", "keys.txt", flag, key)
@@ -255,18 +256,21 @@ def test_service_unit_redacts_key_listed_in_access_keys_file(flag, key, capsys):
     "flags",
     ["--alias {}", "--listen {}", "--etcd-prefix {}", "--state-dir {}", "--tls-key {} --tls-key k"],
 )
+@pytest.mark.usefixtures("plain_unit_program")
 def test_service_unit_redacts_key_like_flag_value(flags, key, capsys):
     output = run_service_command(capsys, *flags.format(key).split())
     assert "looks like a key" in output
     assert key[:12] not in output
 
 
+@pytest.mark.usefixtures("plain_unit_program")
 def test_service_unit_redacts_base64_key_with_slashes(capsys):
     """Slashes make a Base64 key look like a path of short, harmless names."""
     key = "/".join([BASE64_KEY[:10], BASE64_KEY[10:20], BASE64_KEY[20:]])
     assert BASE64_KEY[:10] not in run_service_command(capsys, "--state-dir", key)
 
 
+@pytest.mark.usefixtures("plain_unit_program")
 def test_service_unit_shows_names_with_key_like_component(capsys, tmp_path):
     names = f"{HEX_KEY}.example.org", f"/palserver/{HEX_KEY}", str(tmp_path / "servers" / HEX_KEY)
     flags = "--alias", names[0], "--etcd-prefix", names[1], "--state-dir", names[2]

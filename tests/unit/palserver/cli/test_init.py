@@ -35,6 +35,7 @@ def test_init_lists_files_and_next_steps(run_cli, tmp_path):
 
 def test_frozen_executable_suggests_its_own_path(run_cli, monkeypatch):
     monkeypatch.setattr(sys, "frozen", True, raising=False)
+    monkeypatch.setattr(sys, "executable", "/opt/acme/palserver")
     assert sys.executable in run_cli("init", ".", "--name=lic1").out
 
 

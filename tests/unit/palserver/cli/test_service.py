@@ -12,6 +12,7 @@ from palserver.cli import service, service_settings
 from palserver.config.host import machine
 from palserver.install import systemd
 from palserver.model.alerts import Alert
+from tests.support.processes.scripts import quote_for_unit
 from tests.support.simulated.configured_server import write_settings
 from tests.support.systems import needs_linux
 
@@ -31,7 +32,7 @@ def write_license(server_count=1, port=27000):
 
 
 @pytest.fixture
-def run_service(run_cli, linux_host, tmp_path, monkeypatch):  # noqa: ARG001
+def run_service(run_cli, linux_host, plain_unit_program, tmp_path, monkeypatch):  # noqa: ARG001
     """A function that runs ``service`` in a directory with a license, its key and etcd."""
     monkeypatch.setattr(service, "SERVICE_STATE_DIR", tmp_path / "lib/palserver")
     monkeypatch.setattr(machine, "open_listeners", Mock(return_value=[]))
@@ -55,7 +56,8 @@ def test_printed_unit_defaults_to_current_user_and_standard_license(
     monkeypatch.setattr(systemd, "DEFAULT_LICENSE", state_dir.with_name("default.dat"))
     result = run_service()
     assert "User=root\n" in result.out
-    assert f"run --license {systemd.DEFAULT_LICENSE} --state-dir {state_dir}\n" in result.out
+    license_path = quote_for_unit(systemd.DEFAULT_LICENSE)
+    assert f"run --license {license_path} --state-dir {quote_for_unit(state_dir)}\n" in result.out
     assert "default.dat" in result.err
     assert linux_host.commands == []
 
@@ -178,7 +180,7 @@ def test_unit_has_etcd_path_if_service_would_find_another(run_service, tmp_path,
     (newer := tmp_path / "newer").mkdir()
     (newer / "etcd").touch(0o755)
     monkeypatch.setenv("PATH", str(newer))
-    assert f"--etcd-program {newer}" in run_service("--license=a.lic").out
+    assert f"--etcd-program {quote_for_unit(newer / 'etcd')}" in run_service("--license=a.lic").out
 
 
 def test_reinstall_without_settings_file_resets_account_and_state_dir_with_warning(install):
@@ -209,9 +211,10 @@ def test_private_file_outside_license_directory_keeps_its_owner(install, linux_h
 
 
 def test_unit_pins_default_state_dir_unless_settings_file_has_one(run_service, settings_path):
-    assert ".ini --state-dir" in run_service("--config", write_settings(settings_path)).out
+    ini = quote_for_unit(settings_path)
+    assert f"{ini} --state-dir" in run_service("--config", write_settings(settings_path)).out
     write_settings(settings_path, "state-dir = custom")
-    assert ".ini\n" in run_service("--config", settings_path).out
+    assert f"{ini}\n" in run_service("--config", settings_path).out
 
 
 def test_unit_keeps_path_of_etcd_that_only_target_machine_has(run_service, tmp_path):

@@ -17,18 +17,21 @@ OLD_UNIT = "ExecStart=palserver run --ttl 50\n"
 NEW_UNIT = "ExecStart=palserver run --ttl 60\n"
 
 
+@pytest.mark.usefixtures("plain_unit_program")
 def test_argument_with_line_break_is_rejected():
     """It would inject another setting into the unit file."""
     with pytest.raises(ConfigError, match=r"(?s)'a\\nUser=root' contains a line break.*Rename"):
         systemd.render_unit(["--license", "a\nUser=root"], Path("state"), "palserver")
 
 
+@pytest.mark.usefixtures("plain_unit_program")
 def test_systemd_creates_only_standard_state_directory():
     standard = systemd.SERVICE_STATE_DIR.with_name("cad")
     assert "\nStateDirectory=cad\n" in systemd.render_unit([], standard, "pal")
     assert "StateDirectory" not in systemd.render_unit([], standard / "state", "pal")
 
 
+@pytest.mark.usefixtures("plain_unit_program")
 def test_flags_and_account_survive_installation():
     flags = ["--license", r'50% "$HOME" a\b']
     path = systemd.install("cad", systemd.render_unit(flags, Path("state"), "pal"))

@@ -3,7 +3,7 @@
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -42,7 +42,7 @@ def test_unchanged_files_are_not_loaded_again(server):
 
 
 def test_temporary_read_error_clears_without_file_change(server):
-    with patch.object(server.admin.file_monitor, "_loader", side_effect=OSError):
+    with patch.object(server.admin.file_monitor, "_loader", Mock(side_effect=OSError)):
         assert "Cannot read" in poll_file_warnings(server)
     assert poll_file_warnings(server, after_s=RETRY_INTERVAL_S) == ""
 

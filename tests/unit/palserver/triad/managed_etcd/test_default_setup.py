@@ -13,6 +13,7 @@ from palserver.install import systemd
 from palserver.process import load_server_files
 from palserver.triad.replication.local_copy import LocalSeatTableCopy
 from tests.support.etcd.cluster import free_port
+from tests.support.processes.scripts import quote_for_unit
 from tests.support.systems import needs_linux
 
 pytestmark = needs_linux("a script as the program etcd, and systemd's units")
@@ -159,15 +160,17 @@ def test_old_state_dir_defaults_to_managed_etcd_only_with_member_data(primary):
     assert primary.load_files().settings.with_etcd
 
 
+@pytest.mark.usefixtures("plain_unit_program")
 def test_service_unit_has_etcd_path_even_for_standalone_license(primary, etcd_program, capsys):
     """The service does not inherit the administrator's PATH, and may join a triad later."""
     for servers in primary.license_requests, primary.license_requests[:1]:
         primary.install_license(*servers)
         assert main(["service", f"--config={primary.ini_path}"]) == 0
-        assert f" --etcd-program {etcd_program}\n" in capsys.readouterr().out
+        assert f" --etcd-program {quote_for_unit(etcd_program)}\n" in capsys.readouterr().out
     assert main(["check", f"--config={primary.ini_path}", f"--etcd-program={etcd_program}"]) == 0
 
 
+@pytest.mark.usefixtures("plain_unit_program")
 def test_service_install_prints_firewall_ports_and_peers(primary, monkeypatch, capsys):
     monkeypatch.setattr(systemd, "UNIT_DIR", primary.directory)
     monkeypatch.setattr(systemd, "_systemctl", Mock())
