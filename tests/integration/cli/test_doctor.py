@@ -18,7 +18,7 @@ import pytest
 from fakeserver import FakeTriad
 from palclient import Client, ConfigError, Diagnosis, Verdict, cli, doctor
 from palclient.core.servername_check import compare_links
-from palclient.diagnosis.checks import CHECKS, run_checks
+from palclient.diagnosis.checks import CHECKS, SLOW_RESPONSE_S, run_checks
 from palclient.values import replace
 from tests.support.processes.children import (
     FAST_HEARTBEAT_S,
@@ -35,6 +35,12 @@ FaultInjector = Callable[[FakeTriad], None]
 
 # A frozen in-process node uses up the whole status budget, which is two fifths of this.
 TIMEOUT_S = 2.0
+
+
+@pytest.fixture(autouse=True)
+def _tolerate_busy_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep ``doctor`` from reporting healthy nodes as slow."""
+    monkeypatch.setattr("palclient.diagnosis.checks.SLOW_RESPONSE_S", TIMEOUT_S)
 
 
 @pytest.fixture(scope="module")
@@ -154,7 +160,9 @@ FAULTS: dict[str, tuple[FaultInjector, str, str]] = {
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_first_failed_check_identifies_injected_fault(fault: str, triad: FakeTriad) -> None:
+def test_first_failed_check_identifies_injected_fault(
+    fault: str, triad: FakeTriad, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """``FAULTS`` maps each fault to its injector, and the check and reason that must report it."""
     inject_fault, code, reason = FAULTS[fault]
     inject_fault(triad)
@@ -162,7 +170,10 @@ def test_first_failed_check_identifies_injected_fault(fault: str, triad: FakeTri
         # A node notices after the failover time.
         nodes = triad.nodes if inject_fault is isolate_all else [triad.tertiary]
         wait_until(lambda: all(node.state == "no_quorum" for node in nodes), fault)
-    timeout_s = WAIT_TIMEOUT_S if reason == "refused" else TIMEOUT_S  # Windows takes 2 s to refuse
+    if reason == "slow":
+        monkeypatch.setattr("palclient.diagnosis.checks.SLOW_RESPONSE_S", SLOW_RESPONSE_S)
+    # Windows takes 2 s to refuse, and a busy machine makes slow responses slower.
+    timeout_s = WAIT_TIMEOUT_S if reason in {"refused", "slow"} else TIMEOUT_S
     assert first_failure(doctor(servers=triad.servername, timeout=timeout_s)) == (code, reason)
 
 

@@ -16,6 +16,7 @@ from palclient import Lost, Reacquired, cli
 from palclient.cli.exec import ChildProcess, make_loss_listener
 from palclient.cli.exit_codes import ExitCode
 from tests.support.processes.children import (
+    FAST_HEARTBEAT_S,
     SLOW_HEARTBEAT_S,
     WAIT_FOR_STDIN_CODE,
     WAIT_TIMEOUT_S,
@@ -221,7 +222,9 @@ def test_short_ttl_frees_seat_soon_after_exec_is_killed() -> None:
 
     Batch systems kill a job without a warning when its machine fails.
     """
-    with FakeTriad(features={"X": 1}, ttl_s=600, in_process=True) as triad:
+    with FakeTriad(
+        features={"X": 1}, ttl_s=600, in_process=True, heartbeat_s=FAST_HEARTBEAT_S
+    ) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         exec_arguments = ["exec", "X", "--ttl", "1", "--servers", triad.servername]
         with PythonProcess(

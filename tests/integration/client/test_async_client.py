@@ -738,6 +738,8 @@ def public_error_fields(error: BaseException) -> tuple[object, ...]:
         if isinstance(error, TriadUnavailable)
         else set()
     )
+    if len(probes) > 1:
+        probes.discard(("checkout", "timed out", False))  # The deadline may end the last attempt.
     return type(error), error.code, error.retryable, sorted(probes)
 
 

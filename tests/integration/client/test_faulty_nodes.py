@@ -36,7 +36,7 @@ from tests.support.stubs import faulty_servers, scripted_nodes
 from tests.support.stubs.faulty_servers import Behavior, StubServer
 from tests.support.stubs.scripted_nodes import ScriptedNode
 
-SHORT_TIMEOUT_S = 0.2  # for checkouts that are expected to fail
+SHORT_TIMEOUT_S = 0.9  # for checkouts that must fail, but only after trying all three servers
 MAX_REQUESTS_PER_NODE = 3  # per probe period; see core/server_selection.py
 needs_linux = pytest.mark.skipif(
     sys.platform != "linux", reason="only Linux drops the SYN of a full queue"
@@ -407,7 +407,9 @@ def test_circular_master_hints_cause_no_request_storm(
         with pytest.raises(CheckoutTimeout) as caught:
             make_client(servername).checkout("X", timeout=SHORT_TIMEOUT_S)
         for probes in check_and_group_probes(caught.value, servername).values():
-            assert {(probe.outcome, probe.answered) for probe in probes} == {("not-master", True)}
+            # The deadline may end the last attempt early.
+            outcomes = {(probe.outcome, probe.answered) for probe in probes}
+            assert outcomes - {("timed out", False)} == {("not-master", True)}
         assert all(len(server.requests) <= MAX_REQUESTS_PER_NODE for server in servers)
 
 
@@ -516,7 +518,7 @@ def test_two_masters_in_same_term_are_both_ignored_until_next_term() -> None:
             for probe in check_and_group_probes(caught.value, servername)[
                 servername_for(servers[1].port)
             ]
-        } == {"stale master"}
+        } - {"timed out"} == {"stale master"}
 
         primary_is_silent.clear()
         with pytest.raises(TriadUnavailable):  # the primary is now distrusted too

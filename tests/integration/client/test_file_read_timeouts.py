@@ -19,7 +19,7 @@ from palclient.client.connection import config_loader
 from palclient.client.sources import selector
 from palclient.runtime import file_io, reusable_thread
 from tests.support.fixtures.user_settings import write_ini_file
-from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
+from tests.support.processes.children import FAST_HEARTBEAT_S, WAIT_TIMEOUT_S, wait_until
 
 pytestmark = pytest.mark.usefixtures("settings_environ")
 
@@ -239,7 +239,7 @@ def test_unavailable_error_does_not_wait_for_hung_site_ini(network_share, tmp_pa
     The user's INI file lists stopped servers. After the failure, the client also reads the
     site-wide file, which is on the hung share.
     """
-    with FakeTriad({"F": 1}, in_process=True) as stopped_triad:
+    with FakeTriad({"F": 1}, in_process=True, heartbeat_s=FAST_HEARTBEAT_S) as stopped_triad:
         write_ini_file(
             tmp_path / "user", f"[License]\nSERVERNAME={stopped_triad.servername}\n".encode()
         )

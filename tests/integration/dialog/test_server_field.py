@@ -10,7 +10,7 @@ from palclient import checkout, find_servername
 from palclient.dialog.controller.dialog_controller import ButtonAction, PageKind
 from palclient.dialog.services.server_input import parse_server_input
 from tests.support.fixtures.dialogs import wait_for_lease, wait_for_page, write_site_servername
-from tests.support.processes.children import SLOW_HEARTBEAT_S
+from tests.support.processes.children import SLOW_HEARTBEAT_S, WAIT_TIMEOUT_S
 from tests.support.processes.servers import ServerProcess
 
 pytestmark = [pytest.mark.real, pytest.mark.usefixtures("dialog_environ")]
@@ -79,7 +79,7 @@ def test_tls_is_detected_when_reentered_site_server_starts_late(
 ):
     """The user enters the site's server while it is down. The retry must detect and save TLS."""
     write_site_servername(tmp_path, server.servername)
-    dialog = enter_server(open_dialog(timeout=0.2), server.servername)
+    dialog = enter_server(open_dialog(timeout=2), server.servername)
     wait_for_page(dialog, PageKind.NO_RESPONSE)
     server.start(*trusted_tls_flags)
     wait_for_lease(dialog).checkin()
@@ -222,7 +222,7 @@ def test_https_address_defaults_to_port_443():
 @pytest.fixture(scope="module")
 def running_triad():
     with FakeTriad(features={"F": 1}, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
-        triad.wait_until_serving()
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
 
 

@@ -14,7 +14,11 @@ import pytest
 from fakeserver import FakeNode, FakeTriad
 from palclient import Client
 from palserver.model.limits import MAX_LONG_POLL_S
-from tests.support.processes.children import SLOW_HEARTBEAT_S, wait_until
+from tests.support.processes.children import (
+    FAST_HEARTBEAT_S,
+    SLOW_HEARTBEAT_S,
+    wait_until,
+)
 
 resource = pytest.importorskip("resource", reason="POSIX only: limits of descriptors")
 
@@ -121,7 +125,7 @@ def test_node_responds_503_when_long_polls_use_all_descriptors() -> None:
     long_poll_request = (
         b"GET /v1/usage HTTP/1.1\r\nhost: [::1]\r\nprefer: wait=%d\r\n\r\n" % MAX_LONG_POLL_S
     )
-    with FakeTriad(features={"X": 5}) as triad, ExitStack() as stack:
+    with FakeTriad(features={"X": 5}, heartbeat_s=FAST_HEARTBEAT_S) as triad, ExitStack() as stack:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         triad.primary.kill()
         triad.tertiary.kill()

@@ -27,7 +27,11 @@ from tests.support.fake_requests import (
     refuses_connections,
     request_checkout,
 )
-from tests.support.processes.children import FAST_HEARTBEAT_S, SLOW_HEARTBEAT_S, wait_until
+from tests.support.processes.children import (
+    FAST_HEARTBEAT_S,
+    SLOW_HEARTBEAT_S,
+    wait_until,
+)
 
 pytestmark = pytest.mark.real
 
@@ -163,7 +167,9 @@ def test_close_releases_thread_ports_and_state_directory(tmp_path: Path) -> None
         assert triad.usage()["features"][0]["holders"][0]["id"] == checkout_id
         with (
             pytest.raises(FakeTriadError, match="is in use"),
-            FakeTriad(features={"X": 2}, in_process=True, state_dir=tmp_path),
+            FakeTriad(
+                features={"X": 2}, in_process=True, state_dir=tmp_path, heartbeat_s=FAST_HEARTBEAT_S
+            ),
         ):
             pass
 
@@ -172,7 +178,9 @@ def test_close_releases_thread_ports_and_state_directory(tmp_path: Path) -> None
 
 def test_nodes_report_settled_only_once_master_is_elected() -> None:
     """A node is "settled" once it is master or standby. The "settle" command waits for that."""
-    with FakeTriad(features={"X": 2}, in_process=True, start=("tertiary",)) as triad:
+    with FakeTriad(
+        features={"X": 2}, in_process=True, start=("tertiary",), heartbeat_s=FAST_HEARTBEAT_S
+    ) as triad:
         launcher = triad._launcher
         assert launcher is not None
         assert not launcher.wait_settled(0.001)  # One node alone has no quorum.

@@ -11,6 +11,7 @@ import pytest
 
 from fakeserver import FakeTriad, FakeTriadError
 from fakeserver.backends.interpreter import NODE_PROCESS_VARIABLE, find_interpreter
+from tests.support.processes.children import FAST_HEARTBEAT_S
 from tests.support.processes.scripts import quote_path
 
 pytestmark = [
@@ -100,7 +101,7 @@ def test_frozen_application_raises_without_being_started(
 
 def test_frozen_application_can_run_nodes_in_process(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "frozen", True, raising=False)
-    with FakeTriad(features={"X": 1}, in_process=True) as triad:
+    with FakeTriad(features={"X": 1}, in_process=True, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         assert triad.wait_for_master(timeout=10).is_master
 
 

@@ -31,7 +31,7 @@ pytestmark = pytest.mark.real
 
 LICENSE = sign_license(
     """\
-SERVER lic1 0A0027000001 27000 PRIMARY_IS_MASTER HEARTBEAT_INTERVAL=10
+SERVER lic1 0A0027000001 27000 PRIMARY_IS_MASTER HEARTBEAT_INTERVAL=80
 SERVER lic2 0A0027000002 27000
 SERVER lic3 0A0027000003 27000
 VENDOR palisade
@@ -96,9 +96,9 @@ def test_triad_takes_timing_pools_and_dates_from_license_file(tmp_path: Path) ->
 
         master = triad.wait_until_serving(15.0)
         status = triad.status()["primary"]
-        # The file's HEARTBEAT_INTERVAL of 10 s is scaled down for tests.
-        assert status["heartbeat_interval_s"] == 0.05
-        assert status["failover_s"] == pytest.approx(0.195)
+        # The file's HEARTBEAT_INTERVAL of 80 s is scaled down for tests.
+        assert status["heartbeat_interval_s"] == 0.4
+        assert status["failover_s"] == pytest.approx(1.595)
         assert status["primary_is_master"] is True
         assert [(pool["feature"], pool["total"]) for pool in triad.usage()["features"]] == [
             ("X", 3),
@@ -201,7 +201,7 @@ def test_future_license_becomes_valid_when_wall_clock_jumps_forward(
             "line 2: PRIMARY_IS_MASTER on SERVER line 2. (-2)",
         ),
         (
-            "INTERVAL=10",
+            "INTERVAL=80",
             "INTERVAL=121",
             "line 1: HEARTBEAT_INTERVAL must be at most 120, got 121. (-2)",
         ),

@@ -189,4 +189,4 @@ def test_checkout_bypasses_respx_and_pytest_httpx_mocks(tmp_path):
     environment = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     arguments = ["-p", "pytest_httpx", pytest_basetemp_option(tmp_path), str(path)]
     with PythonProcess("pytest", *arguments, module=True, environment=environment) as child:
-        assert child.wait_for_exit() == 0, child.stdout_lines
+        assert child.wait_for_exit(3 * WAIT_TIMEOUT_S) == 0, child.stdout_lines

@@ -76,7 +76,10 @@ def documented_commands() -> Iterator[tuple[str, str | None]]:
 def test_guide_commands_redirect_clients_and_undo_it(tmp_path: Path) -> None:
     """Each command must produce the exit code and output that the guide shows."""
     clients = [tmp_path / "clients" / name / "app" / "palclient.ini" for name in ("pc001", "pc002")]
-    with FakeTriad(heartbeat_s=FAST_HEARTBEAT_S) as triad, FakeTriad(in_process=True) as old:
+    with (
+        FakeTriad(heartbeat_s=FAST_HEARTBEAT_S) as triad,
+        FakeTriad(in_process=True, heartbeat_s=FAST_HEARTBEAT_S) as old,
+    ):
         old_ini = OLD_INI.replace(OLD_SERVERS, old.servername)
         for ini in clients:
             ini.parent.mkdir(parents=True)

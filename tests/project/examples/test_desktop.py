@@ -15,7 +15,13 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.support.event_loops import has_module
-from tests.support.processes.children import ROOT, PythonProcess, pytest_basetemp_option, wait_until
+from tests.support.processes.children import (
+    ROOT,
+    WAIT_TIMEOUT_S,
+    PythonProcess,
+    pytest_basetemp_option,
+    wait_until,
+)
 from tests.support.processes.servers import ServerProcess
 from tests.support.processes.virtual_screen import virtual_screen
 from tools.markdown import blocks
@@ -140,7 +146,7 @@ def shared_triad() -> Iterator[FakeTriad]:
 def triad(shared_triad: FakeTriad) -> FakeTriad:
     """Return the triad in its initial state."""
     shared_triad.reset()
-    shared_triad.wait_until_serving()
+    shared_triad.wait_until_serving(WAIT_TIMEOUT_S)
     return shared_triad
 
 
@@ -327,7 +333,7 @@ def test_qt_asyncio_monitor_signals_lost_and_reclaimed_seat(triad: FakeTriad) ->
         child.wait_for_line("held")
         # Fail over, then pause the two remaining servers until the lease is lost.
         triad.primary.kill()
-        triad.wait_for_master()
+        triad.wait_for_master(WAIT_TIMEOUT_S)
         for node in triad.nodes[1:]:
             node.pause()
         child.wait_for_line("lost")
