@@ -38,6 +38,7 @@ from tests.support.stubs.scripted_nodes import ScriptedNode
 
 SHORT_TIMEOUT_S = 0.9  # for checkouts that must fail, but only after trying all three servers
 MAX_REQUESTS_PER_NODE = 3  # per probe period; see core/server_selection.py
+MAX_REQUESTS_UNTIL_TIMEOUT = 2 * MAX_REQUESTS_PER_NODE  # SHORT_TIMEOUT_S spans two periods
 needs_linux = pytest.mark.skipif(
     sys.platform != "linux", reason="only Linux drops the SYN of a full queue"
 )
@@ -300,7 +301,8 @@ def test_checkout_fails_with_three_unreachable_servers_but_not_with_two(
         with pytest.raises(NoServerReachable) as caught:
             make_client(servername).checkout("X", timeout=SHORT_TIMEOUT_S)
         for probes in check_and_group_probes(caught.value, servername).values():
-            assert {(probe.outcome, probe.answered) for probe in probes} == {(outcome, False)}
+            assert probes[0].outcome == outcome  # The deadline may end a later attempt early.
+            assert not any(probe.answered for probe in probes)
             assert len(probes) <= MAX_REQUESTS_PER_NODE
 
         with (
@@ -410,7 +412,7 @@ def test_circular_master_hints_cause_no_request_storm(
             # The deadline may end the last attempt early.
             outcomes = {(probe.outcome, probe.answered) for probe in probes}
             assert outcomes - {("timed out", False)} == {("not-master", True)}
-        assert all(len(server.requests) <= MAX_REQUESTS_PER_NODE for server in servers)
+        assert all(count_checkouts(server) <= MAX_REQUESTS_UNTIL_TIMEOUT for server in servers)
 
 
 def test_circular_master_hints_with_rising_terms_cause_no_request_storm(
@@ -446,7 +448,7 @@ def test_circular_master_hints_with_rising_terms_cause_no_request_storm(
         with pytest.raises(CheckoutTimeout) as caught:
             make_client(servername).checkout("X", timeout=SHORT_TIMEOUT_S)
         check_and_group_probes(caught.value, servername)
-        assert all(len(server.requests) <= MAX_REQUESTS_PER_NODE for server in servers)
+        assert all(count_checkouts(server) <= MAX_REQUESTS_UNTIL_TIMEOUT for server in servers)
 
 
 def test_master_with_outdated_term_is_ignored() -> None:
@@ -471,7 +473,7 @@ def test_master_with_outdated_term_is_ignored() -> None:
         stale.term = 6
         current.problem = "no-quorum"
         current.master = None
-        requests_before = len(servers[0].requests)
+        requests_before = count_checkouts(servers[0])
         with pytest.raises(TriadUnavailable) as caught:
             client.checkout("X", timeout=SHORT_TIMEOUT_S)
         assert ("stale master", True) in {
@@ -480,7 +482,7 @@ def test_master_with_outdated_term_is_ignored() -> None:
                 servername_for(servers[0].port)
             ]
         }
-        assert len(servers[0].requests) - requests_before <= MAX_REQUESTS_PER_NODE
+        assert count_checkouts(servers[0]) - requests_before <= MAX_REQUESTS_UNTIL_TIMEOUT
 
         # The real master recovers.
         current.problem = ""
