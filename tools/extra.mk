@@ -30,7 +30,7 @@ Specialized tests; each target installs the tools that it needs
 
 Windows tests; all but the last two run under Wine
   test-windows          test-portable
-  test-windows-system   only the tests that depend on the operating system
+  test-windows-system   only the operating system's tests and most of the server's unit tests
   test-dialogs-windows  the frozen Tk and Qt examples
   test-bundle-windows   the server bundle for Windows
   test-powershell       the scripts for Intune, in PowerShell 7
