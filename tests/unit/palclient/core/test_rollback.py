@@ -211,6 +211,9 @@ def test_confirming_poll_cancels_unfinished_requests_of_previous_poll():
     assert step.cancel == (1, 2, 3)
     assert [request.id for request in step.start] == [4, 5, 6]
 
+    detector.cancel_polls()
+    assert not detector.is_polling
+
 
 def start_status_poll(tracker, *, now, majority_seen_at=inf):
     """Start asking all nodes whether they follow the secondary as master in the outdated term 3."""

@@ -198,6 +198,13 @@ def test_status_with_master_ignores_configuration():
     assert query.request_times(SECONDARY) == [0, 5]
 
 
+def test_response_to_repeated_status_request_cancels_original():
+    query = SteppedMasterSearch(flow=fetch_status)
+    query.advance_to(6)
+    query.respond(PRIMARY, MASTER, position=1)
+    assert {request.node for request in query.in_flight.values()} == {SECONDARY, TERTIARY}
+
+
 # --- One name for several servers ---
 
 
@@ -252,6 +259,12 @@ def test_master_at_other_address_must_be_in_same_cluster(
     assert query.tracker.topology.cluster == CLUSTER_ID
 
 
+def test_only_address_may_replace_cluster_despite_valid_lease():
+    query = query_shared_name(has_valid_lease=lambda _now: True)
+    query.respond(0, MASTER, cluster="other", ip_addresses=ADDRESSES[:1])
+    assert query.tracker.topology.cluster == "other"
+
+
 def test_first_standby_to_respond_stands_for_name_without_master():
     query = query_shared_name()
     query.fail(0, FailureKind.RESET, ip_addresses=ADDRESSES)
@@ -300,7 +313,7 @@ def test_cluster_query_raises_without_master(feature, kind):
 @pytest.mark.parametrize(
     "secondary, cluster, is_named",
     [
-        (standby(None, 7), CLUSTER_ID, True),
+        (down(), CLUSTER_ID, True),
         (standby(None, 7), "other", False),
         (overloaded(7, 1), CLUSTER_ID, False),
     ],
