@@ -29,10 +29,13 @@ def as_nobody() -> Iterator[None]:
 @contextmanager
 def unprivileged_directory() -> Iterator[Path]:
     """Yield a temporary directory that ``as_nobody`` can write to, unlike pytest's ``tmp_path``."""
-    directory = Path(tempfile.mkdtemp(prefix="palclient-test-"))
+    is_root = sys.platform != "win32" and os.geteuid() == 0
+    # Other users may be unable to enter root's TMPDIR.
+    parent = "/tmp" if is_root else None  # noqa: S108 - mkdtemp creates the directory safely
+    directory = Path(tempfile.mkdtemp(prefix="palclient-test-", dir=parent))
     try:
-        if sys.platform != "win32" and os.geteuid() == 0:
-            os.chown(directory, NOBODY, NOBODY)
+        if is_root:
+            change_owner(directory, NOBODY, NOBODY)
         yield directory
     finally:
         shutil.rmtree(directory)

@@ -50,6 +50,7 @@ def test_error_for_root_owned_database_names_owner(server):
         pytest.skip("needs root")
     with unprivileged_directory() as directory:
         (directory / "license.dat").write_text(server.license_file.read_text())
+        (directory / "license.dat").chmod(0o644)
         SeatDatabase(directory).close()
         license_server = LicenseServer(
             Settings(license=directory / "license.dat", state_dir=directory)
