@@ -27,13 +27,16 @@ MAX_WAIT_S = 0.2 if sys.platform == "win32" else float("inf")
 CONNECTION_REFUSED_DELAY_S = 2.5 if sys.platform == "win32" else 0.0
 """Time to detect a closed port. Windows retries a refused connection for about 2 s."""
 
-# What this package imports on first use to lock and replace files, and to identify the computer.
-OFFLINE_LICENSE_MODULES = {
-    "win32": (
-        "getpass",
-        "palclient.platforms.windows.access_lists",
-        "palclient.platforms.windows.files",
-        "palclient.platforms.windows.machine",
-    ),
-    "darwin": ("ctypes", "fcntl", "subprocess"),
-}.get(sys.platform, ("encodings.ascii", "fcntl"))
+
+def preload_system_modules() -> None:
+    """Import what this package needs to lock and replace files, and to identify the computer."""
+    if sys.platform == "win32":
+        import getpass  # noqa: F401
+
+        from palclient.platforms.windows import access_lists, files, machine  # noqa: F401
+    else:
+        import encodings.ascii  # noqa: F401
+        import fcntl  # noqa: F401
+    if sys.platform == "darwin":
+        import ctypes  # noqa: F401
+        import subprocess  # noqa: F401

@@ -10,7 +10,7 @@ import _thread
 import importlib
 import os
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 from typing import Any
@@ -24,22 +24,22 @@ class BackgroundImporter:
     """Imports modules on the calling background thread, and tracks its progress."""
 
     def __init__(self) -> None:
-        self._attempted: set[str] = set()
+        self._attempted: set[Callable[[], None]] = set()
         self._thread_ids: set[int] = set()
         self._unfinished: list[str] = []
         self._progress_at = -inf
 
-    def import_modules(self, names: Iterable[str]) -> None:
-        """Import each module once. Failures are left to the code that needs the module."""
+    def run_once(self, import_modules: Callable[[], None]) -> None:
+        """Run a function's import statements. Failures are left to the code that needs them."""
+        if import_modules in self._attempted:
+            return
         thread_id = _thread.get_ident()
-        for name in names:
-            if name not in self._attempted:
-                self._thread_ids.add(thread_id)
-                with suppress(Exception):  # A damaged module can raise anything.
-                    importlib.import_module(name)
-                self._progress_at = monotonic()
-                self._thread_ids.discard(thread_id)
-                self._attempted.add(name)
+        self._thread_ids.add(thread_id)
+        with suppress(Exception):  # A damaged module can raise anything.
+            import_modules()
+        self._progress_at = monotonic()
+        self._thread_ids.discard(thread_id)
+        self._attempted.add(import_modules)
 
     def poll_progress(self) -> float:
         """Return when an import, even a nested one, was last seen to start or finish."""

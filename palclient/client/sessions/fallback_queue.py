@@ -8,7 +8,6 @@ from math import inf
 from palclient.client.sessions.record_context import get_lease_context
 from palclient.core.lease_record import LeaseRecord
 from palclient.directories import has_borrowed_files
-from palclient.platforms import OFFLINE_LICENSE_MODULES
 from palclient.platforms.clock import monotonic
 from palclient.runtime.background_import import importer
 from palclient.runtime.file_io import BackgroundFileTask
@@ -20,16 +19,6 @@ MAX_TOTAL_WAIT_S = 15.0
 PROGRESS_POLL_INTERVAL_S = 0.05
 # An outage makes all leases suspect at about the same time.
 MIN_PRELOAD_INTERVAL_S = 1.0
-
-
-def import_offline_sources(*, borrowed: bool, local: bool) -> None:
-    """Import the code for borrowed seats, or for node-locked licenses and trials."""
-    if borrowed:
-        importer.import_modules(["palclient.client.sources.borrowed.offline_use"])
-    if local:
-        importer.import_modules(["palclient.client.sources.local.license"])
-    if borrowed or local:
-        importer.import_modules(OFFLINE_LICENSE_MODULES)
 
 
 class FallbackQueue:
@@ -53,11 +42,10 @@ class FallbackQueue:
         def run() -> None:
             records = [record for record in list_records() if record.context is not None]
             may_borrow = any(record.accepts_borrowed_seat for record in records)
-            sources = (get_lease_context(record).local_sources for record in records)
-            import_offline_sources(
-                borrowed=may_borrow and has_borrowed_files(),
-                local=any(source.has_files for source in sources),
-            )
+            has_borrowed_seats = may_borrow and has_borrowed_files()
+            for record in records:
+                context = get_lease_context(record)
+                context.import_offline_sources(record, has_borrowed_seats=has_borrowed_seats)
             self._drain()  # Leases may have expired meanwhile.
 
         now = monotonic()

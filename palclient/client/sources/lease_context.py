@@ -8,7 +8,6 @@ from copy import copy
 from palclient.client.arguments import CheckoutArguments
 from palclient.client.connection.config_loader import ConfigLoader
 from palclient.client.rerouting import KEY_RELOAD_TIMEOUT_S, reload_access_key
-from palclient.client.sessions.fallback_queue import import_offline_sources
 from palclient.client.sessions.session import ClusterSession
 from palclient.client.sources.switching import (
     BorrowExpiryHandler,
@@ -21,7 +20,9 @@ from palclient.core.redirect_policy import RedirectAction, RedirectTrigger, deci
 from palclient.core.retry import RetryPolicy
 from palclient.directories import has_borrowed_files
 from palclient.errors import ConfigError, LocalLicenseRefused, PalError
+from palclient.platforms import preload_system_modules
 from palclient.platforms.clock import monotonic
+from palclient.runtime.background_import import importer
 from palclient.values import Value
 
 
@@ -117,6 +118,13 @@ class LeaseContext:
         """Return whether a lease is allowed any source other than the servers. Reads no files."""
         return record.accepts_borrowed_seat or self.local_sources.has_files
 
+    def import_offline_sources(self, record: LeaseRecord, *, has_borrowed_seats: bool) -> None:
+        """Import the code for the offline sources that a lease may switch to."""
+        if has_borrowed_seats:
+            importer.run_once(_import_borrowed_seats)
+        if self.local_sources.has_files and not record.grant.is_local:
+            importer.run_once(_import_local_licenses)
+
     def switch_to_offline_source(self, record: LeaseRecord, *, allow_borrowed: bool = True) -> None:
         """Switch a lease to a node-locked license, borrowed seat or trial, if one is available.
 
@@ -125,8 +133,7 @@ class LeaseContext:
         may_borrow = allow_borrowed and record.accepts_borrowed_seat and self.session.has_servers
         has_borrowed_seats = may_borrow and has_borrowed_files()
         if has_borrowed_seats or self.local_sources.has_files:
-            needs_local_code = self.local_sources.has_files and not record.grant.is_local
-            import_offline_sources(borrowed=has_borrowed_seats, local=needs_local_code)
+            self.import_offline_sources(record, has_borrowed_seats=has_borrowed_seats)
             # If the process is out of file descriptors, treat these sources as unavailable.
             with suppress(ImportError, OSError):
                 selector = OfflineLicenseFallback(record, has_borrowed_seats=has_borrowed_seats)
@@ -231,3 +238,15 @@ class LeaseContext:
         except LocalLicenseRefused:
             return False
         return True
+
+
+def _import_borrowed_seats() -> None:
+    import palclient.client.sources.borrowed.offline_use  # noqa: F401
+
+    preload_system_modules()
+
+
+def _import_local_licenses() -> None:
+    import palclient.client.sources.local.license  # noqa: F401
+
+    preload_system_modules()
