@@ -97,6 +97,7 @@ def _isolated_state_dir(
     """
     _require_packages()
     from palclient import directories
+    from palclient.platforms import state_override
 
     is_exposed = partial(_is_user_state_exposed, vars(request.config)[_INHERITED_KEY])
     with pytest.MonkeyPatch.context() as patch:
@@ -108,9 +109,7 @@ def _isolated_state_dir(
             vars(request.node)["fakeserver_restore"] = restore
             patch.setenv(STATE_VARIABLE, directory)
         root = directories.find_state_directory("palclient").parent
-        patch.setattr(
-            directories, "_find_isolated_state_root", lambda: root if is_exposed() else None
-        )
+        patch.setattr(state_override, "root_finder", lambda: root if is_exposed() else None)
         yield
         _release_unused_seats()
 

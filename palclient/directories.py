@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 from types import FrameType
 
 from palclient.errors import ConfigError
+from palclient.platforms.state_override import find_fixture_state_root
 
 USER_DIRECTORY = "config directory of the user"
 SITE_DIRECTORY = "config directory of the site"
@@ -19,9 +19,6 @@ _SCRIPT_RUNNERS = frozenset(
     {"cProfile", "profile", "profiling", "trace", "pdb"}
     | {"kernprof", "memory_profiler", "pprofile", "pyinstrument", "scalene", "yappi"}
 )
-# Set by the pytest fixtures, whose environment variable a test can remove. It returns the parent
-# of the state directories, or None if the environment applies.
-_find_isolated_state_root: Callable[[], Path | None] | None = None
 
 
 def is_frozen() -> bool:
@@ -111,12 +108,6 @@ def list_config_directories(app: str) -> tuple[tuple[str, str], ...]:
     candidates += [(SITE_DIRECTORY, site) for site in site_directories]
     # The XDG specification ignores relative paths. An empty entry would be the working directory.
     return tuple(candidate for candidate in candidates if os.path.isabs(candidate[1]))
-
-
-def find_fixture_state_root() -> Path | None:
-    """Return where to store state if a test has cleared the pytest fixtures' environment."""
-    find_root = _find_isolated_state_root  # Another thread may reset it.
-    return find_root() if find_root else None
 
 
 def find_state_directory(app: str) -> Path:

@@ -4,6 +4,7 @@ Belongs here: Windows and macOS calls, each with its counterpart on other system
 Does not: licensing logic or third-party imports, except pywin32 for the Windows service.
 
     files.py            private files, file locks and file replacement
+    state_override.py   the state directory under the pytest fixtures
     ownership.py        explain why a server cannot write to its directory
     processes.py        start, suspend and terminate child processes (POSIX: posix_processes.py)
     locks.py            threads and locks that work under gevent and in signal handlers

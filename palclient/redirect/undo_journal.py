@@ -24,9 +24,9 @@ from io import FileIO
 from pathlib import Path
 from typing import BinaryIO
 
-from palclient.directories import find_fixture_state_root
 from palclient.errors import ConfigError, explain
 from palclient.platforms.files import make_private_directory, open_private, try_lock
+from palclient.platforms.state_override import find_fixture_state_root
 from palclient.redirect.journal_reader import (
     DIGEST_FIELDS,
     JOURNAL_FORMAT,
