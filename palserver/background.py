@@ -27,7 +27,7 @@ from palserver.model.timing import LONG_AGO
 
 SLICE_S = 0.002
 MAX_PAUSE_S = 0.004
-"""Leaves jobs about a third of the time on a server that is never idle, so that they finish."""
+"""Leaves jobs up to a third of the time on a server that is never idle, so that they finish."""
 
 OVERLOAD_PAUSE_S = 0.1
 """The pause between slices while the server is falling behind, when that third would cost seats."""
