@@ -10,10 +10,11 @@ from __future__ import annotations
 import math
 import os
 import sys
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import suppress
 from functools import partial
 from importlib.util import find_spec
+from os.path import isabs, normpath
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -99,7 +100,7 @@ def _isolated_state_dir(
     from palclient import directories
     from palclient.platforms import state_override
 
-    is_exposed = partial(_is_user_state_exposed, vars(request.config)[_INHERITED_KEY])
+    is_exposed = _make_exposure_check(vars(request.config)[_INHERITED_KEY])
     with pytest.MonkeyPatch.context() as patch:
         location_at_startup = vars(request.config)["fakeserver_initial_state_dir"]
         if _get_state_location() == location_at_startup or is_exposed():
@@ -108,26 +109,40 @@ def _isolated_state_dir(
             restore = partial(_restore_state, directory, os.environ.get(STATE_VARIABLE))
             vars(request.node)["fakeserver_restore"] = restore
             patch.setenv(STATE_VARIABLE, directory)
-        root = directories.find_state_directory("palclient").parent
+        # Bypass the cache, or the test could no longer patch platformdirs.
+        root = directories._query_state_directory("palclient").parent  # noqa: SLF001
         patch.setattr(state_override, "root_finder", lambda: root if is_exposed() else None)
         yield
         _release_unused_seats()
 
 
-def _is_user_state_exposed(shell: dict[str, str]) -> bool:
-    """Return whether the environment selects no state directory other than the developer's own."""
-    location = os.environ.get(STATE_VARIABLE, "").strip()
-    own_locations = [shell.get(STATE_VARIABLE)]
-    # platformdirs ignores a relative path. On Windows, it then asks the system and ignores HOME.
-    if sys.platform != "win32" and not Path(location).is_absolute():
-        location = os.environ.get("HOME", "")
-        own_locations = [shell.get("HOME")]
-        with suppress(ImportError, KeyError):  # In a container, the user may have no account.
+def _make_exposure_check(shell: dict[str, str]) -> Callable[[], bool]:
+    """Return a check for whether the environment selects the developer's own state directory.
+
+    It runs in every checkout, where a test may have mocked the system, so it only compares strings.
+    """
+    is_windows = sys.platform == "win32"
+    own_state_dirs = _list_spellings(shell.get(STATE_VARIABLE))
+    own_homes = _list_spellings(shell.get("HOME"))
+    if sys.platform != "win32":
+        with suppress(Exception):  # The user may have no account, or a fixture may have mocked it.
             import pwd
 
-            own_locations.append(pwd.getpwuid(os.getuid()).pw_dir)
-    own_paths = [os.path.realpath(path) for path in own_locations if path]
-    return not Path(location).is_absolute() or os.path.realpath(location) in own_paths
+            own_homes += _list_spellings(pwd.getpwuid(os.getuid()).pw_dir)
+
+    def is_exposed() -> bool:
+        state_dir = os.environ.get(STATE_VARIABLE, "").strip()
+        if isabs(state_dir):  # noqa: PTH117
+            return normpath(state_dir) in own_state_dirs
+        # platformdirs ignores a relative path. On Windows, it then asks the system, not HOME.
+        home = os.environ.get("HOME", "")
+        return is_windows or not home.startswith("/") or normpath(home) in own_homes
+
+    return is_exposed
+
+
+def _list_spellings(path: str | None) -> list[str]:
+    return [normpath(path), os.path.realpath(path)] if path else []
 
 
 def _restore_state(directory: str, original: str | None) -> None:

@@ -15,6 +15,7 @@ from tests.support.processes.children import (
     clean_environment,
     pytest_basetemp_option,
 )
+from tests.support.systems import needs_posix
 
 pytestmark = pytest.mark.real
 
@@ -157,4 +158,30 @@ def test_cleared_environment_does_not_expose_real_state_directory(tmp_path, has_
         pytest_palclient.STATE_VARIABLE: str(tmp_path / "state") if has_state_variable else "",
     }
     output = run_suite(tmp_path, CLEARED_ENVIRONMENT_SUITE, shell)
+    assert "5 passed" in output, output
+
+
+MOCKED_SYSTEM_SUITE = """
+import os
+from unittest.mock import Mock, patch
+import pytest
+from palclient.directories import find_state_directory
+
+def test_patched_platformdirs(local_license, tmp_path):
+    with patch("platformdirs.user_state_path", return_value=tmp_path):
+        assert find_state_directory("palclient") == tmp_path
+
+@pytest.mark.parametrize("target", ["os.name", "os.lstat", "pathlib.Path", "pwd.getpwuid"])
+def test_mocked_system(local_license, tmp_path, target):
+    with patch.dict(os.environ, HOME=str(tmp_path), clear=True):
+        expected = find_state_directory("palclient")
+        with patch(target, "nt" if target == "os.name" else Mock()):
+            actual = find_state_directory("palclient")
+    assert actual == expected
+"""
+
+
+@needs_posix("the pwd module")
+def test_state_isolation_tolerates_mocked_system(tmp_path):
+    output = run_suite(tmp_path, MOCKED_SYSTEM_SUITE, {"HOME": str(tmp_path / "home")})
     assert "5 passed" in output, output
