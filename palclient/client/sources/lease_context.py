@@ -241,6 +241,8 @@ class LeaseContext:
 
 
 def _import_borrowed_seats() -> None:
+    import glob  # noqa: F401 - since Python 3.15, ``Path.glob`` imports it on first use
+
     import palclient.client.sources.borrowed.offline_use  # noqa: F401
 
     preload_system_modules()

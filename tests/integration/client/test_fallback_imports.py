@@ -71,14 +71,15 @@ def run_in_outage(tmp_path):
 
 
 @pytest.mark.parametrize("source", ["borrowed", "trial"])
-def test_fallback_after_suspect_imports_none_of_our_modules(run_in_outage, source):
+def test_fallback_after_suspect_imports_nothing(run_in_outage, source):
     script = """
 fallback_queue.MAX_FALLBACK_WAIT_S = fallback_queue.MAX_TOTAL_WAIT_S = 60
 make_suspect()
 file_io.BackgroundFileTask(lease._session._fallback_queue, int).poll(60)
 loaded = set(sys.modules)
 expire()
-print(lease.valid, [name for name in set(sys.modules) - loaded if "palclient" in name])
+prefix = "" if sys.platform == "linux" else "palclient"
+print(lease.valid, [name for name in set(sys.modules) - loaded if name.startswith(prefix)])
 """
     assert run_in_outage(script, source) == "True []"
 
