@@ -6,7 +6,7 @@ wrong. Running clients remember a higher term, and reject the master as stale fo
 
 Their requests reveal this. A client that saw the last master fail sends that master's term in the
 ``After-Term`` header, and a relayed client sends its term in ``Relay``. Any other client keeps
-retrying the same renewal on the master.
+retrying the same renewal, which only the standbys may receive as a long poll.
 
 A client may also just have heard of an election before this server. So a request only raises a
 suspicion, and the next read from etcd, which includes every earlier election, decides.
@@ -62,8 +62,9 @@ class SnapshotRollbackDetector:
     def inspect_request(self, call: ClientCall, current_term: int, *, is_master: bool) -> None:
         """Inspect the request of a client that searches for a master although one is serving."""
         self.record_client_term(call.after_term)
-        # A client that retries on a standby may only be unable to reach the master.
-        if not (is_master and isinstance(call.request, Renew) and call.request.ids):
+        if call.after_term == current_term and not is_master:
+            return  # The client is retrying on a standby because it cannot reach the master.
+        if not (isinstance(call.request, Renew) and call.request.ids):
             return
         now = clock.elapsed_s()
         has_window_expired = now > self._window_started_at + WINDOW_S

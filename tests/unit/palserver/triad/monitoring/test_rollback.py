@@ -122,5 +122,6 @@ def test_election_that_client_heard_of_first_is_no_rollback(detector, after_term
     )
 
 
-def test_client_that_only_reaches_standby_after_failover_shows_no_rollback(detector):
-    assert not warns_after(detector, RETRIES, after_term=TERM - 1, is_master=False)
+def test_standby_detects_rollback_if_client_saw_no_master_fail(detector):
+    """If the same machine is master again, only the standbys get the client's long polls."""
+    assert warns_after(detector, RETRIES, after_term=0, is_master=False)
