@@ -15,13 +15,8 @@ import pytest
 
 from fakeserver import FakeTriad
 from tests.support.processes.children import FAST_HEARTBEAT_S
-from tests.support.systems import skip_on_wine
 
-pytestmark = [
-    pytest.mark.real,
-    pytest.mark.long,
-    skip_on_wine("the generator's pydantic, built with a recent Rust, does not load"),
-]
+pytestmark = [pytest.mark.real, pytest.mark.long]
 
 OPENAPI_PATH = Path(__file__).resolve().parents[3] / "docs" / "reference" / "openapi.yaml"
 PACKAGE = "generated_from_openapi"
@@ -34,7 +29,11 @@ def generated_package(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]
     """Generate a client from the OpenAPI document, and yield its import name."""
     output_dir = tmp_path_factory.mktemp("generated")
     command = [sys.executable, "-m", "openapi_python_client", "generate"]
+    # The default hooks only format the code, with a ruff that cannot start under Wine.
+    (output_dir / "config.yaml").write_text("post_hooks: []")
     options = [
+        "--config",
+        str(output_dir / "config.yaml"),
         "--path",
         str(OPENAPI_PATH),
         "--output-path",
