@@ -73,6 +73,19 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+def _avoid_wildcards_in_temporary_paths(config: pytest.Config) -> None:
+    """Use the system's temporary directory if the path of TMPDIR looks like a glob pattern.
+
+    A nested pytest rejects paths with square brackets, and `redirect` expands them.
+    """
+    if set("*?[") & set(os.path.realpath(tempfile.gettempdir())):
+        patch = pytest.MonkeyPatch()
+        config.add_cleanup(patch.undo)
+        for name in "TMPDIR", "TEMP", "TMP":
+            patch.delenv(name, raising=False)
+        patch.setattr(tempfile, "tempdir", None)
+
+
 def _use_temporary_home(config: pytest.Config) -> None:
     """Give this process and its children an empty home directory instead of the developer's."""
     directory = tempfile.TemporaryDirectory(prefix="palclient-home-", ignore_cleanup_errors=True)
@@ -99,6 +112,7 @@ def _use_temporary_home(config: pytest.Config) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
     """Make the results independent of the developer's files and of the machine's load."""
+    _avoid_wildcards_in_temporary_paths(config)
     _use_temporary_home(config)
     # `make test-clusters` has no hypothesis.
     if config.pluginmanager.hasplugin("hypothesispytest"):

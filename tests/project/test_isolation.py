@@ -113,3 +113,10 @@ def test_settings_of_developer_are_hidden_from_tests(tmp_path):
     names = ["http_proxy", "ALL_PROXY", "NO_COLOR", "COLUMNS", "PALCLIENT_TLS", "LM_LICENSE_FILE"]
     environment = dict.fromkeys([*names, "PALCLIENT_REWRITE"], "inherited")
     assert "1 passed" in run_pytest(tmp_path, ENVIRONMENT_TEST, **environment)
+
+
+def test_temporary_paths_are_not_glob_patterns(tmp_path):
+    (directory := tmp_path / "scratch [1]").mkdir()
+    source = "import glob\ndef test_path_matches_itself(tmp_path): assert glob.glob(str(tmp_path))"
+    output = run_pytest(tmp_path, source, TMPDIR=str(directory), PYTEST_DEBUG_TEMPROOT="")
+    assert "1 passed" in output
