@@ -18,11 +18,13 @@ from fakeserver.pytest_plugin import TriadCache
 from tests.support import background_guard
 from tests.support.cpus import count_workers
 from tests.support.midnight import pause_before_test_s
+from tests.support.systems import limit_event_loop_sleep_on_wine
 
 # The tests start hundreds of processes, each of which would otherwise recompile palclient.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 background_guard.install()
+limit_event_loop_sleep_on_wine()
 
 EXTRA_WORKERS = 1 if os.environ.get("CI") else 3
 """Number of workers beyond the number of cores; tests with processes wait half of the time.

@@ -30,7 +30,7 @@ Specialized tests; each target installs the tools that it needs
 
 Windows tests; all but the last two run under Wine
   test-windows          test-portable
-  test-windows-system   only the tests that depend on the operating system
+  test-windows-system   only the operating system's tests and most of the server's unit tests
   test-dialogs-windows  the frozen Tk and Qt examples
   test-bundle-windows   the server bundle for Windows
   test-powershell       the scripts for Intune, in PowerShell 7
@@ -294,7 +294,8 @@ SYSTEM_TESTS := tests/unit/palclient/platforms tests/unit/palclient/redirect \
     tests/unit/palclient/cli/redirect/test_report_reader.py \
     tests/integration/platforms tests/integration/transport/test_transport.py \
     tests/integration/palserver/test_start.py tests/integration/palserver/test_storage.py \
-    tests/project/examples/test_services.py
+    tests/project/examples/test_services.py \
+    tests/unit/palserver --ignore=tests/unit/palserver/licensing
 
 test-windows-system: TESTS = $(SYSTEM_TESTS)
 test-windows-system: test-windows

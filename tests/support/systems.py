@@ -1,5 +1,6 @@
-"""Platform detection, and marks that skip tests on unsupported platforms."""
+"""Platform detection and workarounds, and marks that skip tests on unsupported platforms."""
 
+import asyncio
 import ctypes
 import sys
 
@@ -30,6 +31,21 @@ def skip_without_tcp_resets():
     """Skip the test under Wine, where a TCP reset looks like an orderly close."""
     if IS_WINE:
         pytest.skip("gap of Wine: it sends a FIN before each reset")
+
+
+def limit_event_loop_sleep_on_wine():
+    """Make each Proactor loop look for ready callbacks at least four times a second.
+
+    Under Wine 8, the loop occasionally misses a thread's wake-up, even with a bare
+    `asyncio.to_thread`. A real server's next tick recovers, but a test without timers would hang.
+    """
+    if IS_WINE:
+        select = asyncio.IocpProactor.select
+
+        def select_briefly(proactor, timeout=None):
+            return select(proactor, 0.25 if timeout is None else min(timeout, 0.25))
+
+        asyncio.IocpProactor.select = select_briefly
 
 
 def is_private(path):
