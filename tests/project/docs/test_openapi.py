@@ -37,7 +37,6 @@ from tests.support.openapi import (
     response_schema_errors,
     schema_errors,
 )
-from tests.support.systems import skip_on_wine
 
 ID = "0f4e8a5e-0c53-4b2d-9a9e-3d5f7c1f2b60"
 OTHER_ID = "77aa1c02-6a0e-4f6f-8b07-0a3f5b9f6c11"
@@ -131,7 +130,6 @@ def iter_spec_problems(node: object) -> Iterator[tuple[int, str]]:
             yield from iter_spec_problems(child)
 
 
-@skip_on_wine("pydantic, built with a recent Rust, does not load")
 def test_spec_is_valid_openapi_3_1() -> None:
     # Imported here because it takes a second.
     from openapi_spec_validator import validate
