@@ -338,7 +338,7 @@ class AsyncLease(BaseLease):
             await run(session.checkin_flow(self.id), session.transport)
 
     async def __aenter__(self) -> Self:
-        self._enter_block()
+        BaseLease._enter_block(self)  # noqa: SLF001 - a stub may reuse only this method
         return self
 
     async def __aexit__(self, *_error: object) -> None:

@@ -108,7 +108,7 @@ class Lease(BaseLease):
             run(session.checkin_flow(self.id), session.transport)
 
     def __enter__(self) -> Self:
-        self._enter_block()
+        BaseLease._enter_block(self)  # noqa: SLF001 - a stub may reuse only this method
         return self
 
     def __exit__(self, *_error: object) -> None:

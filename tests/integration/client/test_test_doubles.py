@@ -74,6 +74,16 @@ def test_subclass_without_constructor_works_in_with_block(base, caplog):
     assert not caplog.text
 
 
+def test_unrelated_class_can_reuse_context_manager_methods():
+    class StubLease:
+        __enter__ = Lease.__enter__
+        __aenter__ = AsyncLease.__aenter__
+
+    stub = StubLease()
+    assert stub.__enter__() is stub
+    assert asyncio.run(stub.__aenter__()) is stub
+
+
 def test_pending_checkout_may_return_stub():
     stub = SimpleNamespace(checkin=AsyncMock())
 
