@@ -122,6 +122,10 @@ class LeaseContext:
         """Import the code for the offline sources that a lease may switch to."""
         if has_borrowed_seats:
             importer.run_once(_import_borrowed_seats)
+        self.import_local_licenses(record)
+
+    def import_local_licenses(self, record: LeaseRecord) -> None:
+        """Import the code for the lease's license file or trial, if it has any."""
         if self.local_sources.has_files and not record.grant.is_local:
             importer.run_once(_import_local_licenses)
 
@@ -132,8 +136,9 @@ class LeaseContext:
         """
         may_borrow = allow_borrowed and record.accepts_borrowed_seat and self.session.has_servers
         has_borrowed_seats = may_borrow and has_borrowed_files()
+        if has_borrowed_seats:
+            importer.run_once(_import_borrowed_seats)
         if has_borrowed_seats or self.local_sources.has_files:
-            self.import_offline_sources(record, has_borrowed_seats=has_borrowed_seats)
             # If the process is out of file descriptors, treat these sources as unavailable.
             with suppress(ImportError, OSError):
                 selector = OfflineLicenseFallback(record, has_borrowed_seats=has_borrowed_seats)

@@ -84,6 +84,26 @@ print(lease.valid, [name for name in set(sys.modules) - loaded if name.startswit
     assert run_in_outage(script, source) == "True []"
 
 
+def test_expiry_during_sleep_does_not_wait_for_trial_code(run_in_outage):
+    """The servers must fail first, so these imports would only freeze the application."""
+    script = """
+lease._record.context.switch_to_offline_source(lease._record)
+print("palclient.client.sources.local.license" in sys.modules)
+"""
+    assert run_in_outage(script, "trial") == "False"
+
+
+def test_trial_code_that_was_not_preloaded_extends_wait(run_in_outage):
+    script = """
+fallback_queue.MAX_FALLBACK_WAIT_S = fallback_queue.MAX_TOTAL_WAIT_S = 60
+fallback_queue.FallbackQueue.preload = lambda *_: None
+make_suspect()
+expire()
+print(lease.valid, importer.poll_progress() > 0)
+"""
+    assert run_in_outage(script, "trial") == "True True"
+
+
 def test_hung_import_blocks_neither_lease_nor_exit(run_in_outage):
     script = """
 fallback_queue.MAX_FALLBACK_WAIT_S = 0.01
