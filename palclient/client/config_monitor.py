@@ -16,6 +16,7 @@ from palclient.client.rerouting import (
     CONFIG_READ_TIMEOUT_S,
     RedirectTarget,
     get_redirect_probe,
+    probe_access_key,
     probe_redirect,
     transfer_seats,
 )
@@ -138,6 +139,9 @@ class ConfigMonitor:
         if route is None or route.key == session.route.key:
             return
         self._warn_about_downgrade(loader)
+        has_new_key = route.config.access_key != session.route.config.access_key
+        if has_new_key and not (yield from probe_access_key(session, route, REQUEST_TIMEOUT_S)):
+            return
         # This switches the whole session, unless it also has leases of other configurations.
         target = yield from probe_redirect(session, loader, REQUEST_TIMEOUT_S, monotonic())
         for record in records:

@@ -33,6 +33,7 @@ from palclient.core.flow import Flow
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.redirect_policy import RedirectAction, RedirectTrigger, decide_redirect
 from palclient.core.status_query import fetch_cluster
+from palclient.core.usage_report import fetch_usage_page
 from palclient.errors import (
     CheckoutDenied,
     ConfigError,
@@ -145,6 +146,25 @@ def choose_session(
     loader.commit_route(session.route, route)
     session.switch_route(route)
     return RedirectTarget(session)
+
+
+def probe_access_key(
+    session: ClusterSession, route: LicenseServerRoute, timeout_s: float
+) -> Flow[bool]:
+    """Return whether ``route`` leads to the session's cluster, and its access key works there."""
+    if decide_redirect(session.route, route, RedirectTrigger.FAILURE) is not RedirectAction.PROBE:
+        return False  # For example, the key would be sent without TLS.
+    try:
+        cluster = yield from _probe_cluster_id(route, timeout_s, monotonic())
+        if cluster not in session.list_clusters():
+            return False
+        # This is the only request that needs the key but takes no seat.
+        context = route.new_context(is_isolated=True)
+        now = monotonic()
+        yield from fetch_usage_page(context, after=0, now=now, deadline=now + timeout_s, once=False)
+    except PalError:
+        return False
+    return True
 
 
 def _find_unlicensed_features(

@@ -96,3 +96,25 @@ def test_client_keeps_working_access_key(scenario):
     scenario.admin.write_ini()
     scenario.simulation.advance(TTL_S)
     assert scenario.checkout().valid
+
+
+@pytest.mark.parametrize("key", ["not-yet-on-the-servers", None])
+def test_lease_follows_file_only_once_its_access_key_works(scenario, key):
+    scenario.admin.secure_server()
+    lease = scenario.checkout()
+    scenario.admin.access_key = key
+    scenario.admin.rename_server(keep_old_names=True)
+    scenario.simulation.advance(TTL_S)
+    assert scenario.checkout().valid
+
+    scenario.admin.secure_server(key=key)
+    assert scenario.stays_valid_over_time(lease, TWO_RENEWALS_S)
+    assert lease.master.host in scenario.admin.hostnames
+
+
+def test_new_access_key_is_not_tried_on_other_cluster(scenario, request_log):
+    lease = scenario.checkout()
+    scenario.admin.access_key = "for-the-other-cluster"
+    scenario.admin.redirect_to_new_server(TWO_SEATS)
+    assert scenario.stays_valid_over_time(lease)
+    assert (scenario.admin.hostnames[0], "GET") not in request_log
