@@ -9,6 +9,7 @@ import importlib.util
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import chdir
 from pathlib import Path
 
 import pytest
@@ -56,7 +57,9 @@ def build_with_cx_freeze(directory: Path) -> Path:
     """Freeze ``directory/program.py``, and return the executable's path."""
     target = directory / "dist"
     script = ["--script", str(directory / "program.py"), "--target-dir", str(target)]
-    run_python("-m", "cx_Freeze", *script)
+    # In the checkout, it would leave a palclient.egg-info that hides the installed version.
+    with chdir(directory):
+        run_python("-m", "cx_Freeze", *script)
     return target / "program"
 
 
