@@ -183,6 +183,14 @@ def _default_signals_for_children() -> None:
             signal(signum, default_int_handler if signum is SIGINT else lambda *_: None)
 
 
+@pytest.fixture(scope="session", autouse=True)
+def _own_root_for_nested_pytest(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Keep a test's own pytest from deleting the files of earlier runs, which can take a minute."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTEST_DEBUG_TEMPROOT", str(tmp_path_factory.getbasetemp()))
+        yield
+
+
 def pytest_exception_interact(node: pytest.Item, report: pytest.TestReport) -> None:
     """Mark a failed test, so that its teardown also discards the shared fixtures."""
     if report.when == "call":

@@ -117,6 +117,11 @@ def test_settings_of_developer_are_hidden_from_tests(tmp_path):
 
 def test_temporary_paths_are_not_glob_patterns(tmp_path):
     (directory := tmp_path / "scratch [1]").mkdir()
-    source = "import glob\ndef test_path_matches_itself(tmp_path): assert glob.glob(str(tmp_path))"
-    output = run_pytest(tmp_path, source, TMPDIR=str(directory), PYTEST_DEBUG_TEMPROOT="")
+    source = "import glob, tempfile\ndef test_matches(): assert glob.glob(tempfile.gettempdir())"
+    output = run_pytest(tmp_path, source, TMPDIR=str(directory))
     assert "1 passed" in output
+
+
+def test_nested_pytest_stays_in_temporary_directory_of_this_run(tmp_path):
+    source = "import os\ndef test_path(tmp_path): assert tmp_path.is_relative_to(os.environ['RUN'])"
+    assert "1 passed" in run_pytest(tmp_path, source, RUN=str(tmp_path.parent))
