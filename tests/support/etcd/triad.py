@@ -194,7 +194,9 @@ def assert_doctor_reports(triad, text, node=None):
     wait_until(lambda: text in (node or triad.primary).warnings(), text)
 
     def doctor_reports_text():
-        flags = "--timeout=15", "--servers", triad.servername
+        # Doctor must not take a seat. If the master fails before it is returned, the seat stays in
+        # use until its TTL ends, and the caller's seat counts are off by one.
+        flags = "--feature=UNLICENSED", "--timeout=15", "--servers", triad.servername
         with PythonProcess("palclient", "doctor", *flags, module=True) as doctor:
             doctor.wait_for_exit()
         return text in " ".join(" ".join(doctor.stdout_lines).split())
