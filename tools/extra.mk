@@ -5,7 +5,7 @@
 .PHONY: test-bundle-windows test-systemd pyz lock test-lowest test-newest test-pythons
 .PHONY: test-dialogs-windows test-desktop test-frozen test-restart test-proxies test-windows
 .PHONY: test-windows-system test-refusals test-powershell test-hosts linkcheck release-check
-.PHONY: test-clusters host-tools test-partial-failures test-handovers test-archive
+.PHONY: test-clusters host-tools test-partial-failures test-handovers test-archive venv-engines
 
 define HELP_ALL
 
@@ -350,9 +350,11 @@ release-check:
 # Installs the cluster engines without the development tools. Slow tests are skipped if CI is set.
 ENGINES := $(VENV)-engines
 
-test-clusters:
+venv-engines:
 	@$(MAKE) -s --no-print-directory VENV=$(ENGINES) REQUIREMENTS=requirements/engines.txt venv || \
 	    { echo 'Could not install requirements/engines.txt, so no cluster engine was tested.' \
 	        'Check that pip can reach a package index.' >&2; exit 1; }
+
+test-clusters: venv-engines
 	sh tools/isolate_network.sh \
 	    $(ENGINES)/bin/python -m pytest tests/system/clusters $(if $(CI),-m 'not slow')
