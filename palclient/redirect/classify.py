@@ -5,6 +5,16 @@ that is skipped loses its license when the old servers stop. So a file is unrela
 evidence, and an ambiguous one is changed with a warning. `classify_entry` implements the table in
 docs/reference/redirect.md, using the patterns in `evidence`. This module performs no I/O.
 
+Database or mail keys, or a value that cannot name a server, usually make a file unrelated. It is
+still changed in these cases:
+
+- The value is empty, a placeholder, ``host:port`` or a mistyped list, and the section has no
+  database or mail keys.
+- Another key, such as ``DbHost`` or ``SmtpServer``, names the database or mail server.
+- ``--from-host`` matches, and the only evidence is a lone ``Database`` key or a title as the value.
+- ``--ini-name`` matches, and the only evidence is one key such as ``MailFrom`` or ``DSN``, without
+  a login.
+
 The rules are frozen: no list of other applications is complete, and each change alters which files
 an existing command overwrites. Administrators identify their files with ``--ini-name`` instead.
 """
