@@ -1,8 +1,7 @@
 """The lease state machine.
 
-The overview in ``docs/explanation/lease-lifecycle.md`` is generated from ``TRANSITIONS``. An event
-that is not listed for a state indicates a bug and raises KeyError. `LeaseTable` applies the
-transitions and notifies the application.
+An event that ``TRANSITIONS`` does not list for a state indicates a bug and raises KeyError.
+`LeaseTable` applies the transitions and notifies the application, which sees CLAIMING as LOST.
 """
 
 from __future__ import annotations
