@@ -37,11 +37,27 @@ class Acquired(Value):
 
 
 class Waiting(Value):
-    """The pool is full, and the checkout is queued at ``position`` (1-based) out of ``of``."""
+    """The checkout is queued at ``position`` (1-based) out of ``of``.
+
+    ``reason`` is ``seats-taken``, ``over-max`` or ``reserved``, and ``detail`` is the server's
+    explanation. Both are empty if the server does not say. They are neither compared nor pickled.
+    """
 
     lease_id: str
     position: int
     of: int
+    reason: str = field(default="", compare=False, repr=False)
+    detail: str = field(default="", compare=False, repr=False)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # Earlier releases cannot load a pickle with additional fields.
+        unpickle = super().__reduce__()[0]
+        members = {"lease_id": self.lease_id, "position": self.position, "of": self.of}
+        return unpickle, (type(self), members)
+
+    def __setstate__(self, values: list[object]) -> None:
+        """Load a pickle from the first release, which has no reason or detail."""
+        super().__setstate__([*values, "", ""])
 
 
 class Suspect(Value):

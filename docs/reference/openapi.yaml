@@ -788,6 +788,23 @@ components:
             poll_s:
               description: The interval after which to repeat the request, in seconds.
               $ref: "#/components/schemas/Duration"
+            denial:
+              description: |
+                Why the checkout has no seats yet: the problem that it would get without `queue`,
+                less the node's fields. Clients ignore a malformed value or an unknown type.
+              type: object
+              required: [type]
+              properties:
+                type: {type: string}
+                title: {type: string}
+                status: {type: integer}
+                code: {type: integer}
+                detail: {type: string}
+                retry_after_s: {$ref: "#/components/schemas/Duration"}
+                feature: {$ref: "#/components/schemas/Name"}
+                in_use: {$ref: "#/components/schemas/Number"}
+                total: {$ref: "#/components/schemas/Number"}
+                queued: {$ref: "#/components/schemas/Number"}
 
     Renewals:
       allOf:
@@ -948,6 +965,11 @@ components:
             feature: {$ref: "#/components/schemas/Name"}
             in_use: {$ref: "#/components/schemas/Number"}
             total: {$ref: "#/components/schemas/Number"}
+            queued:
+              description: |
+                The number of other checkouts that are queued for the denied seats, directly or
+                through a suite. Omitted if there are none.
+              $ref: "#/components/schemas/Number"
             may_have_acted:
               type: boolean
               description: |

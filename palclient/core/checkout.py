@@ -13,6 +13,7 @@ from palclient.core import error_messages
 from palclient.core.dispatch import send_to_master, send_with_timeout
 from palclient.core.flow import Flow, FlowStep
 from palclient.core.protocol import (
+    POOL_FULL_REASONS,
     CheckinReply,
     CheckinRequest,
     CheckoutRequest,
@@ -98,15 +99,17 @@ class QueuePoller:
                 backoff_s = BACKOFF_FRACTION * (now - self._queued_at)
                 pause_s = max(backoff_s, PAUSE_PER_POSITION_S * reply.position)
                 return max(MIN_POLL_INTERVAL_S, min(pause_s, reply.poll_s))
-            case ErrorReply(name=name) if name in error_messages.POOL_FULL_REASONS:
+            case ErrorReply(name=name) if name in POOL_FULL_REASONS:
                 # Use the server's delay: its queue may be full, and it must be able to shed load.
                 return max(MIN_POLL_INTERVAL_S, reply.retry_after_s or DEFAULT_POLL_INTERVAL_S)
         return None
 
     def _report_position(self, reply: QueuedReply, now: float) -> None:
-        """Report the queue position, throttling repeats to avoid flooding listeners."""
-        event = Waiting(lease_id=self._checkout_id, position=reply.position, of=reply.of)
-        if event != self._reported or now >= self._report_due_at:
+        """Report the queue position and cause, throttling repeats to avoid flooding listeners."""
+        event = reply.to_event(self._checkout_id)
+        previous = self._reported
+        has_changed = previous is None or event != previous or event.reason != previous.reason
+        if has_changed or now >= self._report_due_at:
             self._reported = event
             self._report_due_at = now + reply.poll_s * (1 - JITTER)
             self._on_waiting(event)
@@ -191,7 +194,7 @@ def checkout(
 
 def _is_pool_full(reply: Reply) -> bool:
     return isinstance(reply, QueuedReply) or (
-        isinstance(reply, ErrorReply) and reply.name in error_messages.POOL_FULL_REASONS
+        isinstance(reply, ErrorReply) and reply.name in POOL_FULL_REASONS
     )
 
 

@@ -13,6 +13,7 @@ from palclient.core.flow import (
 )
 from palclient.core.protocol import (
     INVALID_REQUEST,
+    POOL_FULL_REASONS,
     UNAUTHORIZED,
     CheckoutRequest,
     ErrorReply,
@@ -36,8 +37,6 @@ from palclient.errors import (
 )
 from palclient.models import ROLES, Endpoint, Grant, Probe
 
-# Denials that stop applying once another user releases a seat.
-POOL_FULL_REASONS = frozenset({"seats-taken", "over-max", "reserved"})
 CLIENT_ERRORS = INVALID_REQUEST | {"other-request", "id-returned"}
 
 ADVICE = {

@@ -26,6 +26,7 @@ from palclient.core.json_fields import (
     read_seconds,
     read_text,
 )
+from palclient.events import Waiting
 from palclient.licenses.versions import version_key
 from palclient.models import Grant, Holder, Role
 from palclient.values import Value, replace
@@ -45,6 +46,8 @@ NOT_SERVING = frozenset({"not-master", "no-quorum", "electing"})
 INVALID_REQUEST = frozenset({"bad-request", "too-large", "unsupported-version"})
 # Problems that a node reports before it checks whether it is master.
 ROLE_INDEPENDENT = INVALID_REQUEST | {"overloaded"}
+# Denials that stop applying once another user releases a seat.
+POOL_FULL_REASONS = frozenset({"seats-taken", "over-max", "reserved"})
 # The result of a renewal for a checkout that the administrator has removed.
 REMOVED = "removed"
 # A missing or wrong access key. A node that is not master reports it in term 0.
@@ -102,14 +105,25 @@ class QueuedReply(Value):
     """The master's reply that a checkout is waiting in the queue.
 
     ``position`` starts at 1, and ``of`` is the length of the queue. The client must poll again
-    after ``poll_s`` seconds.
+    after ``poll_s`` seconds. ``denial`` says why the checkout has no seats; older servers omit it.
     """
 
     sender: NodeInfo
     position: int
     of: int
     poll_s: float
+    denial: ErrorReply | None = None
     is_master: ClassVar[bool] = True
+
+    def to_event(self, lease_id: str) -> Waiting:
+        """Build the event that reports this position, and the cause of the wait."""
+        return Waiting(
+            lease_id=lease_id,
+            position=self.position,
+            of=self.of,
+            reason=self.denial.name if self.denial else "",
+            detail=self.denial.description if self.denial else "",
+        )
 
 
 class RenewReply(Value):
@@ -138,7 +152,7 @@ class ErrorReply(Value):
 
     The client acts on ``name``; the texts are only for display. ``may_have_acted`` means that the
     seats may have been taken despite the error, because the master was deposed while storing the
-    grant.
+    grant. ``queued`` counts the other checkouts that wait for the denied seats, or is 0 if unknown.
     """
 
     sender: NodeInfo
@@ -151,6 +165,7 @@ class ErrorReply(Value):
     retry_after_s: float | None = None
     in_use: int | None = None
     total: int | None = None
+    queued: int = 0
     may_have_acted: bool = False
 
     @property
@@ -277,6 +292,7 @@ class CheckoutRequest(Value):
             position=read_int(body, "position", minimum=1),
             of=read_int(body, "of", minimum=1),  # The length of the queue.
             poll_s=read_seconds(body, "poll_s"),
+            denial=_read_queue_denial(sender, body),
         )
 
     def _read_grant(
@@ -526,5 +542,23 @@ def _read_problem(sender: NodeInfo, body: Mapping[str, Any], status: int) -> Err
         retry_after_s=read_optional(body, "retry_after_s", read_seconds),
         in_use=read_optional(body, "in_use", read_int),
         total=read_optional(body, "total", read_int),
+        queued=_read_queued_count(body),
         may_have_acted=body.get("may_have_acted") is True,
     )
+
+
+def _read_queued_count(body: Mapping[str, Any]) -> int:
+    """Return a denial's count of queued checkouts. A malformed count must not hide the denial."""
+    try:
+        return read_int(body, "queued", 0, minimum=0)
+    except InvalidReplyError:
+        return 0
+
+
+def _read_queue_denial(sender: NodeInfo, body: Mapping[str, Any]) -> ErrorReply | None:
+    """Return why a checkout is queued. A malformed or unknown cause must not end the wait."""
+    try:
+        denial = _read_problem(sender, read_object(body, "denial"), status=409)
+    except InvalidReplyError:
+        return None
+    return denial if denial.name in POOL_FULL_REASONS else None

@@ -163,8 +163,31 @@ class CheckoutHandler:
         # Overload is not logged as a denial, because the client will retry.
         if error.status == BUSY_RESPONSE.status:
             return RequestDecision(response=error)
-        may_wait = request.queue and "retry_after_s" in error.body
-        return self._enqueue(request, error, now) if may_wait else deny(request, error)
+        if "retry_after_s" not in error.body:
+            return deny(request, error)
+        if queued := self._count_queued_others(request):
+            error = ApiResponse(status=error.status, body={**error.body, "queued": queued})
+        return self._enqueue(request, error, now) if request.queue else deny(request, error)
+
+    def _count_queued_others(self, request: Checkout) -> int:
+        """Count the other checkouts that wait for the same feature, or for a suite that it uses.
+
+        This tells a client that it will not get a freed seat unless it also queues.
+        """
+        queues = self._state.queue.by_feature
+        if not queues:
+            return 0
+        pools = self._list_pools(request.feature)
+        return sum(
+            len(entries) - (request.id in entries)
+            for feature, entries in queues.items()
+            if not pools.isdisjoint(self._list_pools(feature))
+        )
+
+    def _list_pools(self, feature: str) -> set[str]:
+        """Return the pools that a feature may take seats from: its own, and those of its suites."""
+        lines = self._state.config.lines.get(feature, ())
+        return {feature, *(line.suite for line in lines if line.suite)}
 
     def _handle_retry(
         self, request: Checkout, held: SeatRecord, waited_s: float, now: float
@@ -234,6 +257,7 @@ class CheckoutHandler:
             "position": position,
             "of": state.queue.length(request.feature),
             "poll_s": state.queue_poll_s,
+            "denial": error.body,
         }
         return RequestDecision(
             response=ApiResponse(status=202, body=body),
