@@ -260,6 +260,7 @@ test-pythons:
 # --------------------------------------------------------------------- other platforms and programs
 
 # Uses a separate Wine installation, because the test changes its display and restarts it.
+# PICTURES=DIRECTORY saves a screenshot of each dialog state.
 test-dialogs-windows: export WINE_HOME = $(CURDIR)/$(VENV)-wine-dialogs
 test-dialogs-windows: desktop-tools
 	@PYTHON="$(PYTHON)" tools/wine.sh setup qt
@@ -283,6 +284,9 @@ test-proxies: $(READY)
 
 TESTS ?= tests
 
+# Requires x86-64 Linux and micromamba, and installs Wine if run as root on Debian. It takes about an
+# hour; select tests with TESTS=... Run `make test-compat` first, or the tests that need earlier
+# releases are skipped. Tests that use a 0.1 s server heartbeat can fail on a busy machine.
 # One test at a time: all programs under Wine share one process for their system calls.
 test-windows:
 	@PYTHON="$(PYTHON)" tools/wine.sh setup

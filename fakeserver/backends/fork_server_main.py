@@ -4,6 +4,9 @@ The imports take 250 ms, whereas a fork takes a few milliseconds. The user's pro
 forked, because it may have threads, locks or a GPU context.
 
 ``fork_server.ForkServer`` is the client. Requests and responses are JSON lines.
+
+It is used on Linux 5.3 and later. The fork server in ``multiprocessing`` is unsuitable because it
+imports the user's main module.
 """
 
 from __future__ import annotations

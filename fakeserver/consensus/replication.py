@@ -3,6 +3,9 @@
 Each term numbers its operations from 1. Only one request per follower is in flight, and operations
 written in the meantime go into the next one, so a slow follower gets larger batches instead of a
 growing queue. A follower that is too far behind fetches a snapshot (`table_transfer`).
+
+The master batches replication to the tertiary for 5 ms. The tertiary can lag because it never
+becomes master.
 """
 
 from __future__ import annotations

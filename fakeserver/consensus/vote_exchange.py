@@ -1,4 +1,8 @@
-"""Requesting, granting and counting votes, according to `voting_rules` (E1, E2)."""
+"""Requesting, granting and counting votes, according to `voting_rules` (E1, E2).
+
+A vote identifies the voter's last operation instead of carrying its seat table, so elections stay
+fast with many seats.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,11 @@
 """Election rules: who may vote, when, and how many votes win (T2, T7, E1, E2).
 
 These are pure functions of a node's local state. Times are in seconds on the node's clock.
+
+The fake adds one rule to those of a real triad, whose servers coordinate through etcd:
+
+- T8 Cutting only the link between the primary and secondary never changes the master. If no master
+  exists yet, the primary is elected.
 """
 
 from __future__ import annotations

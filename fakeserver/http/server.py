@@ -1,4 +1,8 @@
-"""The HTTP/1.1 server of a node: an ``asyncio.Protocol`` on h11."""
+"""The HTTP/1.1 server of a node: an ``asyncio.Protocol`` on h11.
+
+It is built directly on h11, because faults need access to the raw response bytes, which uvicorn
+only exposes through private APIs.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,17 @@
 There are five kinds of request and response, sent with ``POST /v1/peer/{kind}``. Every message
 carries its sender, cluster ID and term, so that stale and duplicate messages can be detected. The
 field names are the JSON keys, and must not change.
+
+The kinds are ``heartbeat``, ``vote``, ``append`` (replication), ``table`` (catching up) and
+``transfer`` (handover). A message is limited to 16 MiB. A node rejects messages that would raise
+its election term by over a million.
+
+Peers authenticate with a shared secret in the ``Triad-Secret`` header. Without it, a node reads at
+most 64 KiB of the request body and responds with 403.
+
+To find where their seat tables diverge, nodes compare *lineages*: lists of ``[term, last
+operation]`` pairs, oldest first. For example, ``[[1, 7]]`` and ``[[1, 5], [2, 9]]`` share only the
+first five operations of election term 1.
 """
 
 from __future__ import annotations

@@ -38,7 +38,8 @@ from palclient.platforms.clock import monotonic
 ACQUIRE_SLICE_S = 2.0
 # How long a process may keep reusing a seat for its own tasks while other tasks are waiting.
 MAX_REUSE_S = 1.0
-# How long a process keeps an idle seat while no other task is waiting.
+# How long a process keeps an idle seat while no other task is waiting. Its next task can then start
+# without asking the scheduler for a seat.
 IDLE_TIMEOUT_S = 2.0
 # How often a process with idle seats checks whether other tasks are waiting.
 POLL_INTERVAL_S = 0.25

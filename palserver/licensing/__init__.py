@@ -28,6 +28,6 @@ and do not count as seats.
 - `term_state` holds the state that the handlers share during one term.
 - `tracking` has the in-memory indexes of the seat table.
 
-docs/reference/licensing-rules.md describes the rules for users. Rule IDs such as G3 or B7 refer to
-docs/explanation/high-availability.md.
+docs/reference/licensing-rules.md describes the rules for users. Rule IDs such as G3 refer to
+docs/explanation/high-availability.md, and B1 to B9 to `palclient.client.sources.borrowed`.
 """

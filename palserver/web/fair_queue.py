@@ -6,6 +6,9 @@ Debt only matters under contention, so an address that has the server to itself 
 
 TLS handshakes are not charged, so addresses simply take turns. After an outage, a whole office
 behind one NAT address has to reconnect before its leases expire, and looks just like a flood.
+
+Contention lasts for `CONTENTION_WINDOW_S` after a checkout from another address, and while etcd
+traffic is delayed.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 A full collection stops every thread while it visits each connection's objects, which at a large
 site can outlast the master's etcd lease. Long-lived objects are therefore frozen, so that
 collections skip them. Reference counting still frees them, unless they are part of a cycle.
+
+Before a triad server collects the frozen objects too, it waits for a renewal of its etcd lease.
 """
 
 from __future__ import annotations

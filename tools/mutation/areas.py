@@ -1,4 +1,20 @@
-"""Resolve an area name or a source path to the files to mutate and the tests to run."""
+"""Resolve an area name or a source path to the files to mutate and the tests to run.
+
+By default, a source path is checked by its subpackage's tests and the unit tests that import it.
+The named areas are:
+
+- ``seats``, ``lines``: Seat allocation and license line selection
+- ``login``: Console login and access keys
+- ``following``, ``moving``: Following redirects and switching license sources
+- ``loans``: Client-side borrowing
+- ``kept-keys``: License key storage and renewal
+- ``triad-keys``: Server key changes and derived certificates
+- ``parsers``: The SERVERNAME and INI parsers
+- ``master-search``: The client's search for the master
+- ``reports``: Status and usage reports
+- ``redirect``: Planning, applying and undoing redirects
+- ``handlers``: The server's request handlers
+"""
 
 import os
 import re

@@ -2,6 +2,21 @@
 
 The tests first run on the unmodified source, to trace which lines each of them executes. A mutant
 then runs only against the tests that reach it. Tests marked "slow" or "long" never run.
+
+Subprocesses cannot be traced, so a test that would have caught the mutant may be skipped. A timeout
+counts as a kill, but is listed, since a busy machine can also cause it. If the tests cannot run,
+for example because of a broken import, the mutant is listed as an error and not counted.
+
+Options of the make target:
+
+- ``AREAS='loans palclient/formats/ini.py'``: named areas (see areas.py), source files or
+  directories. The default is all named areas.
+- ``TESTS=tests/unit/palclient``: test files or directories to use instead of the related tests.
+- ``MUTANTS=40``, ``SEED=1``: the number of mutants per area, and the seed of the sample.
+
+On Linux, mutants run in a bubblewrap sandbox, which ``make`` installs if micromamba is available.
+They cannot see your files, and can only write to the source copy and temporary directories. The
+``redirect`` code rewrites files, so it is never mutated without the sandbox.
 """
 
 import argparse
@@ -176,7 +191,11 @@ def run_area(workspace, area, traces, count, rng):
 
 def main():
     """Test the mutants of each area or path on the command line, and print a summary of each."""
-    parser = argparse.ArgumentParser(prog="make mutants", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="make mutants",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("areas", nargs="*", help=f"source paths, or any of: {', '.join(AREAS)}")
     parser.add_argument("--tests", action="append", help="a test file or directory; repeatable")
     parser.add_argument("--mutants", type=int, default=40, help="number of mutants per area")

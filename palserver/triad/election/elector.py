@@ -2,6 +2,10 @@
 
 `EtcdSession` performs the etcd requests. See `palserver.triad` for how these rules together prevent
 a seat from being granted twice.
+
+By default, the master key expires after 3 seconds without a renewal. A master that cannot renew it
+stops serving after 2.85 seconds, before its successor can start. On a clean shutdown, the master
+releases the key so that no wait is needed.
 """
 
 from __future__ import annotations

@@ -13,6 +13,12 @@ know which certificates clients trust. So the clients are the observers:
 
 On a quiet site, one misconfigured client looks the same as a fault. That handover is harmless
 unless other clients cannot reach the new master, which then *undoes* it by stepping aside in turn.
+
+A connection only counts if it carries an authorized license request, so health checks cannot keep a
+master from stepping aside.
+
+A master with a backlog of TLS handshakes does not step aside while license requests arrive on
+existing connections. Changing masters would make every client reconnect.
 """
 
 from __future__ import annotations

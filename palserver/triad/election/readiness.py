@@ -9,6 +9,15 @@ mean that the triad can survive losing any one. An up-to-date replica is not eno
 
 A server therefore reports ``starting`` until it is ready. In that state, it still directs clients
 to the master and accepts their long polls.
+
+A server is ready when:
+
+- Both its own etcd member and the master's are voting, which is checked about once a second.
+- It can take over, unless it is the tertiary: its seat table is current, both standbys have the
+  same SERVER lines, and etcd has space to record an election.
+- It is not waiting for a previous server, and has not just stepped aside.
+
+A master keeps serving even if its own etcd member is not voting.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """The cluster state, and the quorum, roles and repair duties that follow from it. No I/O.
 
 `EtcdSession.read_cluster_state` builds a new `ClusterState` on each poll.
+
+Each server registers in etcd, and must renew its registration within the failover time. Two
+registered servers form a quorum if each one's license lists the other.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The master writes the table. Standbys load and watch it, so that they can take over immediately. If
 etcd loses data, one server repairs it from its local copy.
+
+A repair raises the term by at least 1,000, so that clients don't mistake the new master for an old
+one.
 """
 
 from __future__ import annotations

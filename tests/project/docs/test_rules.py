@@ -1,4 +1,4 @@
-"""Every rule ID that the repository cites, such as N3, is defined once in the docs."""
+"""Every rule ID that the repository cites, such as N3, is defined once, in a page or module."""
 
 import inspect
 import re
@@ -9,21 +9,31 @@ from tools.markdown import PAGES, ROOT
 
 RULE = r"[NIRKSTGEB][1-9]\d?"
 RULE_ID_PATTERN = re.compile(rf"\b{RULE}\b")
+# Rules that only concern contributors are list items in these modules' docstrings.
+DEFINING_MODULES = (
+    "fakeserver/consensus/__init__.py",
+    "fakeserver/consensus/voting_rules.py",
+    "palclient/client/sources/borrowed/__init__.py",
+)
 DEFINITION_COUNTS = Counter(
     rule
     for page in PAGES
     for rule in re.findall(rf"^(?:- )?\*\*({RULE})\b", page.read_text("utf-8"), re.MULTILINE)
+) + Counter(
+    rule
+    for module in DEFINING_MODULES
+    for rule in re.findall(rf"^- ({RULE}) ", (ROOT / module).read_text("utf-8"), re.MULTILINE)
 )
 PUBLIC_MODULES = ("palclient", "palclient.redirect", "palclient.licensefile", "fakeserver")
 
 
-def test_no_rule_id_is_defined_twice_in_docs():
+def test_no_rule_id_is_defined_twice():
     assert set(DEFINITION_COUNTS.values()) == {1}, (
-        f"Renumber the duplicate rule in the docs: {DEFINITION_COUNTS.most_common(1)}"
+        f"Renumber the duplicate rule: {DEFINITION_COUNTS.most_common(1)}"
     )
 
 
-def test_every_cited_rule_id_is_defined_in_docs():
+def test_every_cited_rule_id_is_defined():
     directories = (
         "palclient",
         "palserver",

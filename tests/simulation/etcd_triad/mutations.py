@@ -1,4 +1,15 @@
-"""Patches that each disable one of palserver's safeguards, which a checker must then detect."""
+"""Patches that each disable one of palserver's safeguards, which a checker must then detect.
+
+The safeguards, in the order of MUTATIONS:
+
+- etcd only accepts writes from the current master.
+- Servers detect missed updates from etcd.
+- TTL increases are stored.
+- Clients only learn of a longer TTL after it is stored.
+- The master stops serving if etcd does not confirm it in time.
+- The master's serving deadline includes time spent asleep.
+- If etcd deletes the master key early, the next master waits out its predecessor's deadline.
+"""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager

@@ -17,8 +17,32 @@ ensure that a seat is never in both states, nor used by two processes that may n
 6. A killed process leaves its files unlocked. The feature's next checkout finishes the operation
    that they record (`operations.reconcile_flow`).
 
-docs/explanation/high-availability.md lists these rules as B1 to B9.
-tests/simulation/borrowing/test_histories.py runs this code with lost responses and crashes.
+Comments and tests cite the resulting behavior by these IDs:
+
+- B1 A borrowed seat leaves the pool until a time set by the master, and needs no renewals. A triad
+  flushes the grant to two disks before the client receives it.
+- B2 The seat's file is tied to the operating system's machine ID where available, because undocking
+  a laptop changes its Ethernet address.
+- B3 A seat can be returned early. It cannot be used while the return is unconfirmed, since someone
+  else may already have it.
+- B4 The license's BORROW keyword and the options file control who can borrow and for how long.
+- B5 A borrowed seat expires on the client first:
+  - When borrowing, the client corrects for a clock that is behind the server's.
+  - The servers reserve the seat for one extra TTL.
+  - Setting the client's clock back to over an hour before the seat's last use suspends the seat.
+- B6 No seat is held twice. tests/simulation/borrowing/test_histories.py verifies this with lost
+  responses and crashes.
+- B7 Borrowing a seat that is already held converts it atomically:
+  - No free seat is needed, unless the held one is shared.
+  - The seat gets a new checkout ID, so a delayed check-in cannot release it.
+  - Extending works the same way, and never shortens the borrowing period.
+- B8 Applications use and return borrowed seats automatically:
+  - A lease that is about to be lost switches to the user's borrowed seat, unless an administrator
+    removed the lease.
+  - The last process using an expired borrowed seat returns it.
+- B9 Borrowing is safe to interrupt:
+  - If borrowing is cancelled, a running application keeps its seat as a regular checkout.
+  - Servers reject delayed copies of a cancelled request.
 
 Modules:
 
