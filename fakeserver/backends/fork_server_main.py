@@ -5,8 +5,8 @@ forked, because it may have threads, locks or a GPU context.
 
 ``fork_server.ForkServer`` is the client. Requests and responses are JSON lines.
 
-It is used on Linux 5.3 and later. The fork server in ``multiprocessing`` is unsuitable because it
-imports the user's main module.
+The fork server is used on Linux 5.3 and later. The one in ``multiprocessing`` is unsuitable because
+it imports the user's main module.
 """
 
 from __future__ import annotations

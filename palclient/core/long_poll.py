@@ -11,8 +11,8 @@ from math import ceil, floor
 from palclient.core.attempt_log import RequestAttempt
 from palclient.core.protocol import MAX_LONG_POLL_S, ErrorReply, LongPoll
 
-# A node that has not responded yet must do so at least this long before the deadline. The client then
-# raises NoQuorum rather than NoServerReachable. A separate status request would double the load.
+# A node that has not responded yet must do so at least this long before the deadline. The client
+# then raises NoQuorum rather than NoServerReachable. A status request would double the load.
 RESPONSE_MARGIN_S = 0.25
 
 
