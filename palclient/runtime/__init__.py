@@ -12,7 +12,6 @@ after it differ only in how they wait.
     background.py           move a blocking call to a thread
     file_io.py              access files on a thread, in case a network share hangs
     reusable_thread.py      keep such a thread for the next call
-    background_import.py    import modules on such a thread
     polling.py              poll for changes that send no notification
     event_dispatch.py       deliver events to listeners on a separate thread
     loop_event_dispatch.py  deliver events on asyncio loops

@@ -515,8 +515,6 @@ class ClusterSession:
         if isinstance(event, Suspect | Lost):
             # The servers may have moved, so poll the configuration for new addresses.
             self.config_monitor.start()
-        if isinstance(event, Suspect):
-            self._fallback_queue.preload(self.leases.list_all)
 
     def on_cluster_replaced(self) -> None:
         """Mark this session's leases as lost, because its servers report a different cluster ID."""

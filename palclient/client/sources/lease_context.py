@@ -22,7 +22,6 @@ from palclient.directories import has_borrowed_files
 from palclient.errors import ConfigError, LocalLicenseRefused, PalError
 from palclient.platforms import preload_system_modules
 from palclient.platforms.clock import monotonic
-from palclient.runtime.background_import import importer
 from palclient.values import Value
 
 
@@ -119,15 +118,21 @@ class LeaseContext:
         return record.accepts_borrowed_seat or self.local_sources.has_files
 
     def import_offline_sources(self, record: LeaseRecord, *, has_borrowed_seats: bool) -> None:
-        """Import the code for the offline sources that a lease may switch to."""
-        if has_borrowed_seats:
-            importer.run_once(_import_borrowed_seats)
-        self.import_local_licenses(record)
+        """Import the code for the offline sources that a new lease may switch to.
 
-    def import_local_licenses(self, record: LeaseRecord) -> None:
-        """Import the code for the lease's license file or trial, if it has any."""
-        if self.local_sources.has_files and not record.grant.is_local:
-            importer.run_once(_import_local_licenses)
+        At expiry, a slow computer would take longer than ``lease.valid`` waits. During an outage,
+        the packages' share may hang too, and an import would then hold Python's global import lock.
+        Failures are left to the fallback, which imports the code again.
+        """
+        grant = record.grant
+        # Old servers report no limit, but may still lend seats.
+        is_borrowable = not grant.is_local and grant.borrow_limit_s != 0
+        if record.accepts_borrowed_seat and (is_borrowable or has_borrowed_seats):
+            with suppress(Exception):  # A damaged module can raise anything.
+                _import_borrowed_seats()
+        if self.local_sources.has_files and record.reacquire and not grant.is_local:
+            with suppress(Exception):
+                _import_local_licenses()
 
     def switch_to_offline_source(self, record: LeaseRecord, *, allow_borrowed: bool = True) -> None:
         """Switch a lease to a node-locked license, borrowed seat or trial, if one is available.
@@ -136,8 +141,6 @@ class LeaseContext:
         """
         may_borrow = allow_borrowed and record.accepts_borrowed_seat and self.session.has_servers
         has_borrowed_seats = may_borrow and has_borrowed_files()
-        if has_borrowed_seats:
-            importer.run_once(_import_borrowed_seats)
         if has_borrowed_seats or self.local_sources.has_files:
             # If the process is out of file descriptors, treat these sources as unavailable.
             with suppress(ImportError, OSError):

@@ -299,6 +299,7 @@ class CheckoutOperation(LicenseSourceSelector, Generic[NewLease]):
         self._initial_last_sent = self._initial_route.last_sent
         # Holds at most one lease. `flow` pops it, so that this object does not keep it alive.
         self._new_lease_holder: list[NewLease] = []
+        self._record: LeaseRecord | None = None
         self._create_record = partial(
             LeaseRecord,
             lease_id=self._lease_id,
@@ -332,6 +333,7 @@ class CheckoutOperation(LicenseSourceSelector, Generic[NewLease]):
                 client_key = context.config_loader.transport_factory
                 events.listeners.add(self._lease_id, listener, context, client_key)
             yield from self.try_sources(self._arguments.limits)
+            self._import_offline_sources()
             return self._new_lease_holder.pop()  # The lease created by the successful attempt.
         except BaseException as error:
             session = context.session
@@ -347,6 +349,18 @@ class CheckoutOperation(LicenseSourceSelector, Generic[NewLease]):
                 raise make_closed_error() from error
             raise
 
+    def _import_offline_sources(self) -> None:
+        """Prepare the new lease's fallback. Renewals must have started, as this can take a TTL."""
+        assert self._record is not None
+        try:
+            self.lease_context.import_offline_sources(
+                self._record, has_borrowed_seats=self.allowed.has_borrowed_seats
+            )
+        except BaseException:
+            # After Ctrl-C, `abandon_flow` would miss a borrowed seat or a redirected lease.
+            self.lease_context.session.checkin_later(self._lease_id)
+            raise
+
     @property
     def _may_hold_seats(self) -> bool:
         """Whether a master may hold seats or a queue position for this checkout."""
@@ -357,6 +371,7 @@ class CheckoutOperation(LicenseSourceSelector, Generic[NewLease]):
         return self._progress.may_hold_seats and has_sent
 
     def _create_lease(self, record: LeaseRecord) -> NewLease:
+        self._record = record
         return self._lease_class(self.lease_context.session, record)
 
     def _cancel_server_request(self, session: ClusterSession) -> None:

@@ -161,11 +161,6 @@ class OfflineLicenseFallback(_LicenseSourceSwitcher):
             return TriadUnavailable(f"{record.grant.feature}: no master renewed the seat.")
         return record.error or context.config_error
 
-    def _try_local_source(self, source: LicenseSource) -> bool:
-        # Import only now: ``lease.valid`` is waiting, and a trial is not tried after system sleep.
-        self.lease_context.import_local_licenses(self.record)
-        return super()._try_local_source(source)
-
     def can_switch_to(self, local_license: LocalLicense, remaining_s: float) -> bool:
         """Allow the switch if the lease has expired, or to upgrade a trial to a full license."""
         record = self.record

@@ -1,29 +1,26 @@
 """The code for borrowed seats and trials is imported in time, and its import harms nothing else."""
 
-from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from palclient import Client
-from palclient.client.sessions import fallback_queue
+from palclient.client.sources import lease_context
 from palclient.issuing import Feature, PublisherKey, issue_license
 from tests.support.fixtures.license_sources import start_one_seat_server
-from tests.support.processes.children import PythonProcess
-from tests.support.systems import needs_posix
+from tests.support.processes.children import PythonProcess, wait_until
 
 pytestmark = pytest.mark.usefixtures("private_home")
 
 # The lease has a long TTL, and the scripts move its deadlines instead of waiting for them.
 APPLICATION = """
-import os, sys, threading, time, palclient
+import sys, threading, palclient
 from palclient.client.sessions import fallback_queue
 from palclient.runtime import file_io
-from palclient.runtime.background_import import importer
 
 servers, key, trial = sys.argv[1:]
 options = dict(servers=servers, publisher_keys=[key], trial_file=trial or None)
-lease = palclient.checkout("CAM", **options)
-assert "palclient.client.sources.borrowed.offline_use" not in sys.modules
+lease = palclient.checkout("CAM", offline="never" if trial else "auto", **options)
 print("ready", lease.id, flush=True)
 input()
 
@@ -33,15 +30,6 @@ def make_suspect():
 
 def expire():
     lease._record.valid_until = -1e9
-
-def hang_import(name):
-    reached, released, pid = threading.Event(), threading.Event(), os.getpid()
-    def hook(event, arguments):
-        if event == "import" and arguments[0] == name and os.getpid() == pid:
-            reached.set()
-            released.wait(600)
-    sys.addaudithook(hook)
-    return reached, released
 """
 
 
@@ -70,13 +58,13 @@ def run_in_outage(tmp_path):
         yield run
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("source", ["borrowed", "trial"])
-def test_fallback_after_suspect_imports_nothing(run_in_outage, source):
+def test_outage_imports_nothing(run_in_outage, source):
     script = """
-fallback_queue.MAX_FALLBACK_WAIT_S = fallback_queue.MAX_TOTAL_WAIT_S = 60
-make_suspect()
-file_io.BackgroundFileTask(lease._session._fallback_queue, int).poll(60)
+fallback_queue.MAX_FALLBACK_WAIT_S = 60
 loaded = set(sys.modules)
+make_suspect()
 expire()
 prefix = "" if sys.platform == "linux" else "palclient"
 print(lease.valid, [name for name in set(sys.modules) - loaded if name.startswith(prefix)])
@@ -84,65 +72,89 @@ print(lease.valid, [name for name in set(sys.modules) - loaded if name.startswit
     assert run_in_outage(script, source) == "True []"
 
 
-def test_expiry_during_sleep_does_not_wait_for_trial_code(run_in_outage):
-    """The servers must fail first, so these imports would only freeze the application."""
+@pytest.mark.long
+def test_hung_lazy_import_blocks_neither_lease_nor_exit(run_in_outage):
+    """The module is missing if borrowing was only licensed after the checkout."""
     script = """
-lease._record.context.switch_to_offline_source(lease._record)
-print("palclient.client.sources.local.license" in sys.modules)
-"""
-    assert run_in_outage(script, "trial") == "False"
+name = "palclient.client.sources.borrowed.offline_use"
+del sys.modules[name]
+reached = threading.Event()
 
+def hang_import(event, arguments):
+    if event == "import" and arguments[0] == name:
+        reached.set()
+        threading.Event().wait(600)
 
-def test_trial_code_that_was_not_preloaded_extends_wait(run_in_outage):
-    script = """
-fallback_queue.MAX_FALLBACK_WAIT_S = fallback_queue.MAX_TOTAL_WAIT_S = 60
-fallback_queue.FallbackQueue.preload = lambda *_: None
-make_suspect()
-expire()
-print(lease.valid, importer.poll_progress() > 0)
-"""
-    assert run_in_outage(script, "trial") == "True True"
-
-
-def test_hung_import_blocks_neither_lease_nor_exit(run_in_outage):
-    script = """
+sys.addaudithook(hang_import)
 fallback_queue.MAX_FALLBACK_WAIT_S = 0.01
-reached, _ = hang_import("palclient.core.seat_files")
 expire()
-is_valid = lease.valid
-assert reached.wait(60)
-print(is_valid, 0 < importer.poll_progress() == importer.poll_progress())
+print(lease.valid, reached.wait(60))
 """
     assert run_in_outage(script) == "False True"
 
 
-@needs_posix("fork")
-def test_child_forked_during_import_uses_borrowed_seat(run_in_outage):
-    script = """
-import signal
-reached, _ = hang_import("palclient.core.seat_files")
-make_suspect()
-assert reached.wait(60)
-if os.fork() == 0:
-    signal.alarm(30)
-    print(palclient.checkout("CAM", offline="prefer", **options).is_borrowed, flush=True)
-    os._exit(0)
-os.wait()
-"""
-    assert run_in_outage(script) == "True"
+@pytest.fixture
+def imports(monkeypatch):
+    """Replace the imports of both offline sources with mocks."""
+    imports = Mock()
+    monkeypatch.setattr(lease_context, "_import_borrowed_seats", imports.borrowed)
+    monkeypatch.setattr(lease_context, "_import_local_licenses", imports.local)
+    return imports
 
 
-@pytest.mark.parametrize("imports_end_at, wait_ends_at", [(-9, 2), (5, 7), (99, 15)])
-def test_wait_for_hung_file_excludes_imports(monkeypatch, imports_end_at, wait_ends_at):
-    times = [0.0]
-    hung_task = SimpleNamespace(busy_since=0.0, poll=times.append)
-    monkeypatch.setattr(fallback_queue, "monotonic", lambda: max(times))
-    monkeypatch.setattr(
-        fallback_queue.importer, "poll_progress", lambda: min(max(times), imports_end_at)
-    )
-    fallback_queue._wait_for(hung_task)
-    first_end = max(times)
-    assert first_end == pytest.approx(wait_ends_at, abs=0.06)
+@pytest.fixture
+def client(tmp_path):
+    """A client with a ``trial_file``, whose server has one borrowable seat of CAM."""
+    key = PublisherKey.generate()
+    options = {"publisher_keys": [key.public], "trial_file": tmp_path / "trial.lic"}
+    with (
+        start_one_seat_server(tmp_path, key) as server,
+        Client(server.servername, **options) as client,
+    ):
+        yield client
 
-    fallback_queue._wait_for(hung_task)
-    assert max(times) == first_end
+
+def test_checkout_without_offline_source_imports_nothing(server, imports):
+    server.write_license(F="permanent 1")
+    with Client(server.start().servername) as client, client.checkout("F"):
+        assert imports.mock_calls == []
+
+
+def test_checkout_skips_sources_that_its_arguments_forbid(client, imports):
+    with client.checkout("CAM", offline="never", reacquire="never"):
+        assert imports.mock_calls == []
+
+
+def test_failed_imports_do_not_fail_checkout(client, imports):
+    imports.borrowed.side_effect = SyntaxError
+    imports.local.side_effect = EOFError
+    with client.checkout("CAM") as lease:
+        assert lease.valid
+    imports.borrowed.assert_called_once()
+    imports.local.assert_called_once()
+
+
+@pytest.mark.long
+def test_lease_is_renewed_during_import(client, imports):
+    renewal_counts = []
+
+    def import_slowly():
+        wait_until(lambda: client.counters.renewals, "a renewal")
+        renewal_counts.append(client.counters.renewals)
+
+    imports.local.side_effect = import_slowly
+    with client.checkout("CAM", ttl=3):
+        assert renewal_counts
+
+
+@pytest.mark.parametrize("is_borrowed", [False, True])
+def test_interrupted_import_releases_seat(client, imports, is_borrowed):
+    if is_borrowed:
+        client.borrow("CAM", for_s=3600)
+    # The traceback keeps the lease alive, so that the garbage collector cannot hide a leak.
+    interruption = KeyboardInterrupt()
+    imports.local.side_effect = [interruption, None]
+    with pytest.raises(KeyboardInterrupt):
+        client.checkout("CAM")
+    with client.checkout("CAM", wait=10) as lease:
+        assert lease.is_borrowed == is_borrowed
