@@ -18,7 +18,7 @@ from palclient.core.flow import Flow
 from palclient.core.lease_table import CLAIM_LEAD_TIME_S, LeaseRecord
 from palclient.core.redirect_policy import RedirectAction, RedirectTrigger, decide_redirect
 from palclient.core.retry import RetryPolicy
-from palclient.directories import has_borrowed_files
+from palclient.directories import find_state_directory, has_borrowed_files
 from palclient.errors import ConfigError, LocalLicenseRefused, PalError
 from palclient.platforms import preload_system_modules
 from palclient.platforms.clock import monotonic
@@ -260,3 +260,4 @@ def _import_local_licenses() -> None:
     import palclient.client.sources.local.license  # noqa: F401
 
     preload_system_modules()
+    find_state_directory("palclient")  # Its first call imports platformdirs.
