@@ -12,14 +12,16 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any
 
+from palclient import logs
 from palclient.client.base import BaseClient
 from palclient.client.lease import Lease
 from palclient.client.lease_base import BaseLease
 from palclient.client.sessions.session import ClusterSession
+from palclient.dialog.headless import acquire_without_window
 from palclient.dialog.loop import acquire_lease, show_lease
 from palclient.dialog.services.arguments import select_checkout_arguments
 from palclient.dialog.startup import InitialCheckout
-from palclient.dialog.views.qt.view import QtView, find_binding, repeat_in_qt
+from palclient.dialog.views.qt.view import QtView, find_binding, is_gui_thread, repeat_in_qt
 from palclient.errors import ConfigError
 from palclient.events import Event
 from palclient.models import Grant, LeaseState, ServerName
@@ -62,6 +64,9 @@ def acquire(  # noqa: D417 - ``checkout`` describes the others
     """Check out ``feature``, showing a dialog after half a second or if user input is needed.
 
     Call this from the GUI thread. It blocks until it finishes, but keeps the event loop running.
+    On any other thread, it logs a warning and shows nothing. It still queues for ``wait``, but logs
+    a failure and returns None.
+
     The arguments from ``version`` on are those of ``palclient.checkout``.
 
     Args:
@@ -82,6 +87,13 @@ def acquire(  # noqa: D417 - ``checkout`` describes the others
         ConfigError: An argument is invalid. All other errors are shown to the user.
     """
     startup = InitialCheckout(feature, title, select_checkout_arguments(locals()), product)
+    if not is_gui_thread():
+        logs.warn_visibly(
+            "acquire-thread",
+            "acquire() was called outside the QApplication's thread, so it shows no dialog and no"
+            " expiry reminders. Call it on that thread, or use palclient.checkout().",
+        )
+        return acquire_without_window(startup)
     if not startup.renews:
         return acquire_lease(partial(QtView, parent), startup)
     # Import before the checkout, so that an import error cannot drop a granted lease.
@@ -101,7 +113,7 @@ def show_license(
     The user can buy or enter a license, choose a server, and borrow or return a seat. Changes apply
     to ``lease``, which keeps its current license if a change fails. Call this from the GUI thread.
     It blocks until the window closes, but keeps the event loop running. If the window for ``lease``
-    is already open, it is raised instead.
+    is already open, it is raised instead. On any other thread, this only logs a warning.
 
     Args:
         parent: A QWidget in the dialog's parent window, or None.
@@ -112,6 +124,13 @@ def show_license(
     Raises:
         ConfigError: An argument is invalid. All other errors are shown to the user.
     """
+    if not is_gui_thread():
+        logs.warn_visibly(
+            "show-license-thread",
+            "show_license() was called outside the QApplication's thread, so it shows no window."
+            " Call it on that thread, for example through a signal.",
+        )
+        return
     show_lease(partial(QtView, parent), lease, title, product)
 
 

@@ -66,13 +66,17 @@ class InitialCheckout:
 
         return LicenseKeyService(self.request, self.product)
 
-    def __enter__(self) -> Self:
+    def prepare_checkout(self) -> Callable[[], Lease]:
+        """Return the blocking call that checks out without queuing, and renews any keys."""
         check_out = partial(checkout, **(self.request.arguments | {"wait": 0.0}))
         if self.renews:
             check_out = partial(self.keys.check_out_and_renew, check_out)
         if self.request.publisher_keys:
             check_out = partial(_check_out_with_signing_warning, check_out)
-        self.attempt = BackgroundCall(check_out, release_in_background)
+        return check_out
+
+    def __enter__(self) -> Self:
+        self.attempt = BackgroundCall(self.prepare_checkout(), release_in_background)
         return self
 
     def __exit__(self, *_error: object) -> None:
@@ -154,3 +158,9 @@ def release_in_background(lease: Lease) -> None:
 def log_import_error(error: Exception) -> None:
     """Report that the application continues without the dialog."""
     logs.write("warning", "cannot load the license dialog: %s", error)
+
+
+def log_expiry_reminder(lease: Lease) -> None:
+    """Log the reminder that ``acquire`` found to be due, since nobody may see a window."""
+    cause = ("expiry-reminder", lease.feature)
+    logs.warn_visibly(cause, "%s: the license expires on %s.", lease.feature, lease.license_expires)

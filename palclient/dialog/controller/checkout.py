@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from functools import partial
 
+from palclient import logs
 from palclient.client.lease import Lease
 from palclient.client.sources.local.license import read_today
 from palclient.config import ServerOverride
@@ -23,7 +24,7 @@ from palclient.dialog.services.lease_snapshot import requires_access_key
 from palclient.dialog.services.reminder_schedule import is_reminder_due
 from palclient.dialog.services.seat_service import SeatCheckoutService
 from palclient.dialog.services.server_input import ServerProbeResult
-from palclient.dialog.startup import InitialCheckout, release_in_background
+from palclient.dialog.startup import InitialCheckout, log_expiry_reminder, release_in_background
 from palclient.errors import (
     CheckoutDenied,
     ClientClosed,
@@ -77,6 +78,7 @@ class CheckoutController:
         self._poll_holders_at = NEVER
         # A newly installed license whose confirmation page has not been shown yet.
         self._unconfirmed_install: InstallResult | None = None
+        self._logged_causes: set[Hashable] = set()
         self.error: PalError | None = None
         self.queue_position: Waiting | None = None
         self.holders: tuple[SeatHolder, ...] = ()  # The users who occupy the seats.
@@ -267,6 +269,8 @@ class CheckoutController:
 
     def _remind_or_finish(self, is_due: bool) -> None:  # noqa: FBT001 - the result of a call
         if is_due:
+            assert self._observer.lease is not None
+            log_expiry_reminder(self._observer.lease)
             self.show_lease()
         else:
             self._navigator.finish()
@@ -280,6 +284,7 @@ class CheckoutController:
 
     def _handle_failure(self, error: PalError) -> None:
         """Handle a failed checkout: keep the current license, join the queue or show the error."""
+        self._log_new_cause(_identify_cause(error), str(error))
         # The site's INI file may name a different server by now.
         self._observer.schedule_refresh()
         self.error = error
@@ -294,6 +299,13 @@ class CheckoutController:
         else:
             self.stop()
             self._show_error_page(error)
+
+    def _log_new_cause(self, cause: Hashable, text: str) -> None:
+        """Log why there is no seat, because nobody sees the dialog of a batch job."""
+        if cause not in self._logged_causes:
+            self._logged_causes.add(cause)
+            feature = self._seat_service.request.feature
+            logs.warn_visibly((feature, cause), "The license dialog is waiting. %s", text)
 
     def _queue_or_show_holders(self) -> None:
         """Join the queue if waiting is allowed and has not timed out, or show who has the seats."""
@@ -344,3 +356,12 @@ class CheckoutController:
         if entered_servers is not None:
             self._server_form.reopen(entered_servers)
         self._task_runner.fail(error)
+
+
+def _identify_cause(error: PalError) -> Hashable:
+    """Return a key that is the same for each retry, unlike the times and counts in a message."""
+    if isinstance(error, CheckoutDenied):
+        return error.reason
+    if isinstance(error, TriadUnavailable):
+        return type(error), error.advice
+    return error.message

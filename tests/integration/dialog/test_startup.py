@@ -233,4 +233,4 @@ def test_signing_extra_is_not_mentioned_if_installed_or_unneeded(monkeypatch, ca
     # Now cryptography cannot be imported, but there are no keys.
     monkeypatch.setitem(sys.modules, ED25519_MODULE, None)
     acquire(StubDialogView(on_page=cancel_on_error))
-    assert "signing" not in caplog.text
+    assert "signing extra" not in caplog.text

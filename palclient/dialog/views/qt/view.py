@@ -40,6 +40,14 @@ def find_binding(module: str) -> str | None:
     return next(iter(running or imported), None)
 
 
+def is_gui_thread() -> bool:
+    """Return whether this thread may create widgets. It need not be the main thread."""
+    core = sys.modules[f"{find_binding('QtCore')}.QtCore"]
+    application = core.QCoreApplication.instance()
+    # A missing QApplication will be created on this thread.
+    return application is None or bool(application.thread() == core.QThread.currentThread())
+
+
 def _ensure_application() -> tuple[Any, Any]:
     """Create a QApplication if there is none, and return the QtCore and QtWidgets modules."""
     binding = find_binding("QtWidgets")
