@@ -5,6 +5,7 @@ EACH_PUBLISHER_KEY = "Each key in publisher_keys"
 PUBLIC_KEY_ADVICE = " If you have a PublisherKey, pass publisher_keys=[key.public]."
 NEEDS_PUBLISHER_KEYS = "needs publisher_keys"
 AFTER_REFRESH = "after refresh() or a restart"
+SERVERS_ARGUMENT = "the servers= argument"
 
 COMMAND_LINE_WORDING = {
     INI_ADVICE: "is not searched: pass --ini ",
@@ -13,4 +14,5 @@ COMMAND_LINE_WORDING = {
     f"license_file {NEEDS_PUBLISHER_KEYS}": "--license-file needs --publisher-key",
     f"trial_file {NEEDS_PUBLISHER_KEYS}": "--trial-file needs --publisher-key",
     AFTER_REFRESH: "after a restart",
+    SERVERS_ARGUMENT: "--servers",
 }

@@ -14,6 +14,7 @@ from palclient.cli.config import encode_overriding_settings, print_overriding_se
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_json, print_message, print_result, print_table, redraw_screen
 from palclient.client.client import Client
+from palclient.core.flow import FailureKind
 from palclient.core.relay_probe import RELAY_ADVICE, describe_relay
 from palclient.core.servername_check import (
     ServerNameFinding,
@@ -31,6 +32,8 @@ from palclient.text.excerpt import escape_unprintable
 from palclient.text.grouping import group_by_message
 
 WATCH_INTERVAL_S = 2.0
+# What a client without TLS sees if the server requires it.
+_CUT_OFF_OUTCOMES = frozenset({FailureKind.RESET.value, FailureKind.CUT_SHORT.value})
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -79,6 +82,7 @@ class StatusReport(NamedTuple):
     findings: tuple[ServerNameFinding, ...] = ()
     flexnet_settings: tuple[Outranking, ...] = ()
     saved: LmstatReport | None = None
+    uses_tls: bool = False
 
 
 def run(options: argparse.Namespace) -> int:
@@ -138,6 +142,7 @@ def _print_report(report: StatusReport, options: argparse.Namespace) -> int:
         _print_text_report(report, is_paginated=is_paginated)
     if not options.json:
         _print_warnings(triad)
+        _print_tls_hint(report)
     is_serving = report.saved.is_serving if report.saved else triad.master is not None
     if is_serving:
         return ExitCode.OK
@@ -174,7 +179,14 @@ def _query_servers(client: Client, options: argparse.Namespace) -> StatusReport:
     )
     # Settings such as LM_LICENSE_FILE, which FLEXnet applications prefer to the INI file.
     overriding_settings = find_outranking()
-    return StatusReport(status, usage, client.config.source, findings, overriding_settings)
+    return StatusReport(
+        status,
+        usage,
+        client.config.source,
+        findings,
+        overriding_settings,
+        uses_tls=client.config.tls.wanted,
+    )
 
 
 def _read_saved_report(options: argparse.Namespace) -> StatusReport:
@@ -204,6 +216,14 @@ def _print_warnings(triad: TriadStatus) -> None:
     warnings = [(node.endpoint, text) for node in triad.nodes for _, text in node.warnings]
     for line in group_by_message(warnings):
         print_message(f"warning: {line}")
+
+
+def _print_tls_hint(report: StatusReport) -> None:
+    names = [str(node.endpoint) for node in report.triad.nodes if node.outcome in _CUT_OFF_OUTCOMES]
+    if names and not report.uses_tls:
+        from palclient.diagnosis.catalog import CUT_OFF_ADVICE
+
+        print_message(f"warning: {hide_secrets(', '.join(names))}: {CUT_OFF_ADVICE}")
 
 
 def _print_status(triad: TriadStatus, *, is_from_file: bool) -> None:
@@ -237,8 +257,8 @@ def _explain_no_master(triad: TriadStatus, *, is_from_file: bool) -> str:
 
     ``is_from_file`` means that the status comes from a saved lmstat report, not a live query.
     """
-    from palclient.core.flow import FailureKind
-
+    if all(node.outcome in _CUT_OFF_OUTCOMES for node in triad.nodes):
+        return "No server sent its status, so it is unknown whether licenses are being served."
     if all(node.outcome == FailureKind.NOT_TRUSTED.value for node in triad.nodes):
         return (
             "This computer does not trust any of the servers, so their state is unknown."

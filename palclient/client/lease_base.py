@@ -22,7 +22,7 @@ from palclient.client.arguments import (
 from palclient.client.connection.error_hints import (
     describe_redirect,
     mention_ignored_servernames,
-    mention_ini_file,
+    mention_servername_source,
 )
 from palclient.client.lease_finalizer import LeaseFinalizer
 from palclient.client.operations import borrow_flow, return_lease_borrow_flow
@@ -234,7 +234,7 @@ class BaseLease:
             # The client may be using the wrong servers, so point out any other SERVERNAME settings.
             mention_ignored_servernames(error, loader.config or current_servers.config)
             if not error.reason.startswith(IDLE_REASON):
-                mention_ini_file(error, current_servers, loader)
+                mention_servername_source(error, current_servers, loader)
 
     def _find_loss_cause(self) -> str:
         """Return the code for ``LeaseLost.cause``, or an empty string if the cause is unknown."""

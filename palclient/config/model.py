@@ -14,6 +14,7 @@ from palclient.values import Value, field
 
 # Prefixes of `Config.source`, by which other code recognizes where a setting came from.
 APPLICATION_DIRECTORY = "directory of the application"
+ARGUMENT_PREFIX = "argument "
 VARIABLE_PREFIX = "variable "
 # The `SearchStep.found` of a file that the search has passed for this reason.
 EMPTY_SERVERNAME = "has an empty SERVERNAME"

@@ -10,6 +10,7 @@ from typing import cast
 from palclient.api_phrases import INI_ADVICE
 from palclient.config.model import (
     APPLICATION_DIRECTORY,
+    ARGUMENT_PREFIX,
     EMPTY_SERVERNAME,
     VARIABLE_PREFIX,
     Config,
@@ -264,7 +265,9 @@ def _find_servername_source(
     if servers is not None:
         return _config_from_argument(servers), []
     if ini is not None:
-        return _load_named_file(_validate_ini_path(ini), f"argument {INI_FILE.argument}=", trail)
+        return _load_named_file(
+            _validate_ini_path(ini), f"{ARGUMENT_PREFIX}{INI_FILE.argument}=", trail
+        )
     value = _read_variable(SERVERS.variable, environment, trail)
     if value:
         servername = parse_servername(value, source=SERVERS.variable)
@@ -333,7 +336,7 @@ def _record_bypassed_settings(
 
 def _config_from_argument(servers: object) -> Config:
     """Build the configuration from an explicit ``servers`` argument."""
-    place = f"argument {SERVERS.argument}="
+    place = f"{ARGUMENT_PREFIX}{SERVERS.argument}="
     if isinstance(servers, str):
         return _make_config(parse_servername(servers, source=place), place, servers, [])
     if isinstance(servers, ServerName):

@@ -12,6 +12,10 @@ from palclient.core.relay_probe import RELAY_ADVICE
 from palclient.core.servername_check import MismatchKind
 from palclient.values import Value
 
+CUT_OFF_ADVICE = (
+    "The connection was closed without a response. If the server requires TLS, set TLS=yes."
+)
+
 
 class Verdict(Enum):
     """The result of a check."""
@@ -148,8 +152,8 @@ ANSWERS = CheckDefinition(
             " overloaded. If it is a FLEXnet server, use --lmstat."
         ),
         "cut-off": _failure(
-            "The connection was closed without a response. If the server requires TLS, set"
-            " TLS=yes. Otherwise, check for a firewall, or use --lmstat for a FLEXnet server."
+            f"{CUT_OFF_ADVICE} Otherwise, check for a firewall, or use --lmstat for a FLEXnet"
+            " server."
         ),
         "other-service": _failure(
             "An unrelated service or a proxy is responding on this port. Correct the port, or"

@@ -15,8 +15,11 @@ import argparse
 import io
 import json
 import os
+import shlex
+import subprocess
 import sys
 from collections.abc import Sequence
+from pathlib import Path
 
 from palclient import __version__
 from palclient.errors import ConfigError, PalError
@@ -88,10 +91,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     except PalError as error:
         return _report_error(error, EXIT_FAILURE, argv)
     except ModuleNotFoundError as error:
-        advice = 'Install palclient with the "server" extra: pip install ".[server]"'
-        return _report_error(
-            PalError(f"palserver needs {error.name}.", advice=advice), EXIT_USAGE, argv
-        )
+        return _report_error(_explain_missing_extra(error), EXIT_USAGE, argv)
     except KeyboardInterrupt:
         return _report_error(PalError("Interrupted."), EXIT_INTERRUPTED, argv)
     except BrokenPipeError:
@@ -110,6 +110,21 @@ def _parse_args(argv: Sequence[str]) -> argparse.Namespace:
     for flag, value in arguments.overridden:
         print(f"Warning: {explain_overridden(flag, value)}", file=sys.stderr)
     return arguments
+
+
+def _explain_missing_extra(error: ModuleNotFoundError) -> PalError:
+    """Return an error with the command that installs the server's dependencies.
+
+    palclient is not on PyPI, so its name only works for the pip of a Python that has it installed.
+    """
+    from importlib.metadata import distributions
+
+    is_installed = any(distributions(name="palclient"))
+    package = "palclient" if is_installed else Path(__file__).parents[2]
+    join_arguments = subprocess.list2cmdline if os.name == "nt" else shlex.join
+    command = f'{join_arguments([sys.executable])} -m pip install "{package}[server]"'
+    advice = f"""Install palclient's "server" extra: {command}"""
+    return PalError(f"palserver needs {error.name}.", advice=advice)
 
 
 def _report_error(error: PalError, code: int, argv: Sequence[str]) -> int:

@@ -45,6 +45,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def execute(arguments: argparse.Namespace) -> None:
     """Create a new server's key, license request and settings file, and print the next steps."""
+    # Without the server extra, fail as ``run`` does, rather than blame the key file.
+    import cryptography  # noqa: F401
+
     directory = arguments.folder
     hostid = _find_hostid()
     name = socket.gethostname() if arguments.name is None else arguments.name

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from palclient.api_phrases import AFTER_REFRESH
+from palclient.api_phrases import AFTER_REFRESH, SERVERS_ARGUMENT
 from palclient.client.connection.config_loader import ConfigLoader
 from palclient.client.connection.route import LicenseServerRoute
 from palclient.config import Config, find_site_config
+from palclient.config.model import ARGUMENT_PREFIX, VARIABLE_PREFIX
+from palclient.connection_settings import INI_FILE, SERVERS
 from palclient.core.error_messages import ADVICE
 from palclient.core.flow import Flow
 from palclient.core.protocol import UNAUTHORIZED
@@ -48,7 +50,7 @@ def add_error_hints(error: PalError, route: LicenseServerRoute, loader: ConfigLo
         if isinstance(error, NoServerReachable) and route.config.proxy.hint:
             error.advice += f" {route.config.proxy.hint}"
         mention_ignored_servernames(error, config)
-        mention_ini_file(error, route, loader)
+        mention_servername_source(error, route, loader)
     elif isinstance(error, SeatsTaken):
         _add_held_seats_hint(error, route.tracker.topology.cluster)
     elif isinstance(error, CheckoutDenied):
@@ -69,14 +71,31 @@ def mention_ignored_servernames(error: PalError, config: Config) -> None:
         error.advice = "\n".join([*missing, error.advice]).rstrip()
 
 
-def mention_ini_file(error: PalError, route: LicenseServerRoute, loader: ConfigLoader) -> None:
-    """Name the INI file that lists the servers that failed, unless the advice already does."""
+def mention_servername_source(
+    error: PalError, route: LicenseServerRoute, loader: ConfigLoader
+) -> None:
+    """Name the setting that chose the servers that failed, unless the advice already does."""
     # Clients with different files can share a route, so its own configuration is only a fallback.
     config = loader.config or route.config
-    lists_failed_servers = config.servername == route.config.servername
+    if config.servername != route.config.servername:
+        return
     is_from_file = config.path is not None and config.path in config.source
-    if lists_failed_servers and is_from_file and str(config.path) not in error.advice:
+    if is_from_file and str(config.path) not in error.advice:
         error.advice = f"{error.advice}\nSERVERNAME was read from {config.path}.".lstrip()
+    override = _describe_override(config)
+    if override and override not in error.advice:
+        error.advice = f"{error.advice}\n{override}".lstrip()
+
+
+def _describe_override(config: Config) -> str:
+    """Name the argument or environment variable that replaced the search for an INI file."""
+    if config.source == f"{ARGUMENT_PREFIX}{SERVERS.argument}=":
+        return f"SERVERNAME was set by {SERVERS_ARGUMENT}."
+    if config.source == f"{VARIABLE_PREFIX}{SERVERS.variable}":
+        return f"SERVERNAME was set by the environment variable {SERVERS.variable}."
+    if config.source.startswith(f"{VARIABLE_PREFIX}{INI_FILE.variable}"):
+        return f"The environment variable {INI_FILE.variable} selected the INI file."
+    return ""
 
 
 def describe_redirect(

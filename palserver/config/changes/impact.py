@@ -142,6 +142,8 @@ def _warn_about_new_addresses(
     can_swap_with_tertiary = len(unknown) == 1 and matches_any_server(new[-1], known)
     if can_swap_with_tertiary:
         swap_hint = " Or make that machine the tertiary, which is never master."
+    has_known_server = any(matches_any_server(name, known) for name in new)
+    relay_note = " unless they can be relayed" if has_known_server else ""
     # Keep these short, because clients truncate warnings to 500 characters.
     for role, name in unknown.items():
         if len(new) == 1:
@@ -152,7 +154,7 @@ def _warn_about_new_addresses(
         else:
             yield (
                 f"{name} is a new address for the {role}. If it becomes master, clients using"
-                f" {before.servers} will lose their seats. Redirect them first:"
+                f" {before.servers} will lose their seats{relay_note}. Redirect them first:"
                 f" `palclient redirect --to {after.servers}`.{swap_hint}"
             )
 

@@ -29,11 +29,13 @@ WINDOW_S = 15.0
 
 MAX_TRACKED_CHECKOUTS = 20_000
 
+# Clients truncate warnings to 500 characters.
 _ROLLBACK_WARNING = (
-    "Clients have rejected the master as outdated within the last day. Those running 0.7.0 or later"
-    " recover automatically, except behind a load balancer or a relay. Restart the others. Only if"
-    " all three machines were reverted to snapshots, you can rebuild etcd instead: see"
-    ' "Restore a triad" in the manual.'
+    "Clients seem to have rejected the master as outdated within the last day. A plain restart also"
+    " causes this if an unrelayed client lists only one server: list all three in its SERVERNAME."
+    " After a rollback, clients running 0.7.0 or later recover automatically, except behind a load"
+    " balancer or a relay. Restart the others. Only if all three machines were reverted to"
+    ' snapshots, you can rebuild etcd instead: see "Restore a triad" in the manual.'
 )
 
 

@@ -131,6 +131,18 @@ def test_bypassed_setting_is_reported_unless_argument_replaces_it(
     assert re.findall(r"This (\w+) is ignored", caplog.text) == reported_keys
 
 
+@pytest.mark.parametrize("source", ["servers=", "PALCLIENT_SERVERNAME", "PALCLIENT_INI"])
+def test_outage_error_names_setting_that_chose_server(server, settings_environ, tmp_path, source):
+    ini = write_ini_file(tmp_path, f"[License]\nSERVERNAME={server.servername}\n".encode())
+    settings_environ["PALCLIENT_INI"] = str(ini)
+    if source != "PALCLIENT_INI":
+        settings_environ["PALCLIENT_SERVERNAME"] = server.servername
+    servers = server.servername if source == "servers=" else None
+    with Client(servers) as client, pytest.raises(TriadUnavailable) as outage:
+        client.checkout("F", timeout=0)
+    assert re.findall(r"servers=|PALCLIENT_(?:SERVERNAME|INI)", outage.value.advice) == [source]
+
+
 def test_outage_errors_name_ini_file(server, tmp_path):
     content = f"[License]\nSERVERNAME={server.start().servername}\n"
     ini = write_ini_file(tmp_path / "site", content.encode())

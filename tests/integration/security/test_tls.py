@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from palclient import AsyncClient, Client, ConfigError, NoServerReachable, find_servername
+from palclient.cli import main
 from palclient.transport.tls import TlsHandshake
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.stubs import faulty_servers
@@ -235,6 +236,14 @@ def test_tls_client_reports_plain_http_server(ca_file: Path) -> None:
             pytest.raises(NoServerReachable, match=r"no TLS.*does not speak TLS"),
         ):
             client.checkout("X", timeout=0)
+
+
+def test_status_suggests_enabling_tls_for_tls_server(capsys: pytest.CaptureFixture[str]) -> None:
+    with run_tls_master(trusted_server_context()) as (_, servername):
+        assert main(["status", "--servers", servername, "--timeout", "30"]) == 5
+    output = capsys.readouterr()
+    assert "set TLS=yes" in output.err
+    assert "No server is serving" not in output.out
 
 
 def test_plain_client_suggests_enabling_tls_for_tls_server() -> None:

@@ -72,3 +72,16 @@ def test_closed_pipe_ends_command_silently(run_cli, monkeypatch):
     with os.fdopen(write_fd, "w") as pipe, monkeypatch.context() as patch:
         patch.setattr(sys, "stdout", pipe)
         assert run_cli("password", "--remove") == (1, "", "")
+
+
+@pytest.mark.parametrize("is_installed", [True, False])
+def test_init_and_run_give_same_installation_hint(run_cli, monkeypatch, tmp_path, is_installed):
+    """For a source tree that is not installed, pip would look the name up on PyPI."""
+    monkeypatch.setattr("importlib.metadata.distributions", lambda **_: [object()] * is_installed)
+    monkeypatch.setitem(sys.modules, "cryptography", None)
+    monkeypatch.setitem(sys.modules, "palserver.process", None)
+    hint = run_cli("init", str(tmp_path / "new")).err.splitlines()[-1]
+    assert hint == run_cli("run").err.splitlines()[-1]
+    assert sys.executable in hint
+    assert hint.endswith('-m pip install "palclient[server]"') == is_installed
+    assert not (tmp_path / "new").exists()

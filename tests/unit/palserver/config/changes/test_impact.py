@@ -47,6 +47,14 @@ def test_new_address_warning_suggests_tertiary_role_only_if_it_helps(
     assert ("make that machine the ter" in warning) == expect_suggestion
 
 
+@pytest.mark.parametrize("servers, can_relay", [("1@d,1@b,1@c", True), ("1@d,1@e,1@f", False)])
+def test_new_address_warning_exempts_clients_that_can_be_relayed(server, servers, can_relay):
+    before = replace(ConfigSummary.from_files(load_files(server.settings)), servers="1@a,1@b,1@c")
+    after = replace(before, servers=servers)
+    impact = assess_change(before, after, ClientUsage(), PreviousServerGroups(), wall_s=0.0)
+    assert ("unless they can be relayed" in impact.warnings[0]) == can_relay
+
+
 def test_replaced_machine_returning_to_triad_counts_as_new_address(server):
     """Machine a was in an earlier triad, but clients may have dropped it when d replaced it."""
     config = ConfigSummary.from_files(load_files(server.settings))

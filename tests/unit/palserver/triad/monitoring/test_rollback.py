@@ -97,6 +97,13 @@ def test_client_in_current_term_shows_rollback_by_repeating_renewal_on_master(
     assert warns_after(detector, requests, is_master=is_master) is expected
 
 
+def test_warning_names_plain_restart_and_is_not_truncated(detector):
+    warns_after(detector, RETRIES)
+    [warning] = detector.warnings()
+    assert "lists only one server: list all three" in warning
+    assert len(warning) <= 500
+
+
 def test_retries_in_different_windows_do_not_add_up(detector, monkeypatch):
     warns_after(detector, RETRIES[1:])
     monkeypatch.setattr(clock, "elapsed_s", lambda: rollback.WINDOW_S + 1)
