@@ -19,6 +19,7 @@ from palclient.redirect.discovery import (
     visit_path,
 )
 from palclient.redirect.file_batches import BatchLimits, ProgressCallback, run_changes
+from palclient.redirect.mount_points import describe_empty_mount_points
 from palclient.redirect.request import ServerNameEditOptions
 from palclient.redirect.results import FileChange, FileOutcome
 from palclient.redirect.search_gaps import (
@@ -44,12 +45,24 @@ class _SearchExtent:
         self.trees: set[str] = set()
         self.links: set[str] = set()
         self.system_directories: set[str] = set()
+        self.possible_mount_points: set[str] = set()
 
     def record_visit(self, candidate: CandidatePath, visit: VisitResult) -> None:
         self.links.update(visit.links)
         self.system_directories.update(visit.system_directories)
         if not candidate.is_tree:
             self.trees.update(child.path for child in visit.candidates if child.is_tree)
+        if self._may_list_computers(candidate):
+            children = (child.path for child in visit.candidates if child.path != candidate.path)
+            self.possible_mount_points.update(children)
+
+    def _may_list_computers(self, candidate: CandidatePath) -> bool:
+        """Return whether a visit lists an argument, or matches a pattern's part before ``**``."""
+        if candidate.is_tree:
+            is_pattern_match = candidate.is_from_pattern and candidate.is_discovered
+            return candidate.path in self.trees and not is_pattern_match
+        is_inside_tree = candidate.is_recursive and "**" not in candidate.parts
+        return bool(candidate.parts) and not is_inside_tree
 
 
 class SearchResult(NamedTuple):
@@ -65,8 +78,13 @@ def plan_files(
     request: ServerNameEditOptions,
     limits: BatchLimits,
     on_progress: ProgressCallback | None,
+    *,
+    is_one_computer: bool = False,
 ) -> SearchResult:
-    """Plan the change to each file under ``paths``, without duplicates and in argument order."""
+    """Plan the change to each file under ``paths``, without duplicates and in argument order.
+
+    With ``is_one_computer``, empty directories are not suspected of being offline computers.
+    """
     extent = _SearchExtent()
     with closing(_search_and_plan(paths, request, limits, on_progress, extent)) as search:
         files = sorted(search, key=lambda file: (file.argument_index, file.result.path))
@@ -87,6 +105,9 @@ def plan_files(
         notes += describe_missing_names(request.ini_names, (file.result.path for file in files))
         notes += describe_system_directories(extent.system_directories, extent.trees)
         notes += describe_outside_links(extent.links, extent.trees, limits)
+    if not is_one_computer:
+        all_results = [file.result for file in files]
+        notes += describe_empty_mount_points(extent.possible_mount_points, all_results, limits)
     return SearchResult(tuple(results), explicit_paths, tuple(notes))
 
 

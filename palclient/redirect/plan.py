@@ -26,6 +26,7 @@ from palclient.redirect.file_batches import (
     ProgressCallback,
     run_changes,
 )
+from palclient.redirect.host_warnings import warn_about_host_filters
 from palclient.redirect.hosts import parse_host_pattern
 from palclient.redirect.journal_reader import group_by_file, read_journal
 from palclient.redirect.parallel_planning import plan_files, plan_restores
@@ -86,6 +87,8 @@ def plan_redirect(
         ConfigError: another argument is out of range, or two are mutually exclusive.
     """
     options = WriteOptions(allow_group_change=allow_group_change, preserve_mtime=preserve_mtime)
+    only_from = _as_tuple(only_from)
+    from_host = _as_tuple(from_host)
     request = make_edit_request(
         to,
         port,
@@ -99,9 +102,9 @@ def plan_redirect(
     names = map(os.fsdecode, [paths] if isinstance(paths, str | os.PathLike) else paths)
     limits = BatchLimits(jobs=jobs, path_timeout=path_timeout)
     search = plan_files(names, request, limits, on_progress)
-    return RedirectPlan(
-        results=search.results, run=new_run_id(), options=options, notes=search.notes
-    )
+    old_values = (result.old for result in search.results if isinstance(result, FileChange))
+    notes = (*search.notes, *warn_about_host_filters(from_host, only_from, old_values))
+    return RedirectPlan(results=search.results, run=new_run_id(), options=options, notes=notes)
 
 
 def new_run_id() -> str:

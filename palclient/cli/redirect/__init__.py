@@ -66,6 +66,7 @@ from palclient.formats.search_path import find_server_entries
 from palclient.formats.servername import parse_servername
 from palclient.redirect.apply import check_readable
 from palclient.redirect.file_batches import BatchLimits
+from palclient.redirect.host_warnings import warn_about_host_filters
 from palclient.redirect.parallel_planning import plan_files
 from palclient.redirect.plan import (
     RedirectPlan,
@@ -180,11 +181,12 @@ def _run_redirect(paths: Iterable[str], options: argparse.Namespace) -> int:
     """Plan, verify, apply and report a redirect or an undo, and return the exit code."""
     with open_csv_report(options.report) if options.report else nullcontext() as csv_file:
         plan, explicit_paths = _build_plan(paths, options)
-        notes: list[str] = []
+        selection_warnings = _warn_about_selection(plan, options)
+        notes = selection_warnings if options.json else []
         warnings: list[str] = []
         if options.verify:
             cluster_ids, warnings = _verify_servers(_list_new_servers(plan), options)
-            notes = _describe_borrowed_seats(plan, cluster_ids, options)
+            notes += _describe_borrowed_seats(plan, cluster_ids, options)
         labels = get_status_labels(
             is_undo=options.undo is not None, is_dry_run=options.dry_run or options.check
         )
@@ -203,6 +205,22 @@ def _run_redirect(paths: Iterable[str], options: argparse.Namespace) -> int:
         print_message("Interrupted.")
         return ExitCode.INTERRUPTED
     return _choose_exit_code(report, options, has_report_error=bool(csv_error))
+
+
+def _warn_about_selection(plan: RedirectPlan, options: argparse.Namespace) -> list[str]:
+    """Print and return warnings about options that select other files than they appear to."""
+    old_values = chain.from_iterable(map(_list_old_servers, plan.changes))
+    warnings = list(warn_about_host_filters(options.from_host, options.only_from, old_values))
+    if options.only_failed is not None and (options.paths or options.lists):
+        warnings.append(
+            "--only-failed does not filter PATH or --list, so their files are selected even if they"
+            " never failed. To retry only the failures, omit PATH and --list."
+        )
+    # Prefer standard output, because Intune treats standard error as a failure.
+    print_line = print_message if options.json or options.dry_run else print_result
+    for warning in warnings:
+        print_line(f"warning: {warning}")
+    return warnings
 
 
 def _hide_key_in_path(outcome: FileOutcome) -> FileOutcome:
@@ -275,7 +293,9 @@ def _build_plan(
         if options.registry:
             planned = plan_value_changes(options.registry, request, every_user=options.every_user)
             registry_results = sorted(planned, key=attrgetter("path"))
-        file_results, explicit_paths, notes = plan_files(paths, request, limits, on_progress)
+        file_results, explicit_paths, notes = plan_files(
+            paths, request, limits, on_progress, is_one_computer=bool(options.registry)
+        )
         results = (*registry_results, *file_results)
         plan = RedirectPlan(results=results, run=new_run_id(), options=write_options, notes=notes)
         return plan, explicit_paths.union(result.path for result in registry_results)

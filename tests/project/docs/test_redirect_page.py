@@ -1,4 +1,4 @@
-"""Run the commands of docs/howto/redirect-clients.md in order, on a fleet of two clients."""
+"""Run the commands of docs/howto/redirect-clients.md in order, on a fleet of three clients."""
 
 from __future__ import annotations
 
@@ -73,7 +73,8 @@ def documented_commands() -> Iterator[tuple[str, str | None]]:
 @pytest.mark.real
 @pytest.mark.skipif(os.name != "posix", reason="the page is for a POSIX shell")
 @pytest.mark.long
-def test_guide_commands_redirect_clients_and_undo_it(tmp_path: Path) -> None:
+@pytest.mark.parametrize("pilot", ["kept", "undone"])
+def test_guide_commands_redirect_clients_and_undo_it(tmp_path: Path, pilot: str) -> None:
     """Each command must produce the exit code and output that the guide shows."""
     clients = [tmp_path / "clients" / name / "app" / "palclient.ini" for name in ("pc001", "pc002")]
     with (
@@ -84,17 +85,23 @@ def test_guide_commands_redirect_clients_and_undo_it(tmp_path: Path) -> None:
         for ini in clients:
             ini.parent.mkdir(parents=True)
             ini.write_text(old_ini, encoding="utf-8")
+        (tmp_path / "clients" / "pc003").mkdir()  # This computer is switched off.
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         substitutions = {"/mnt/clients": str(tmp_path / "clients"), NEW_SERVERS: triad.servername}
         substitutions[OLD_SERVERS] = old.servername
         substitutions["--from-host lic1"] = "--from-host 127.0.0.1"
         exit_codes = []
         for command, expected in documented_commands():
+            if pilot == "kept" and command.strip() == "palclient redirect --undo pc001.jsonl":
+                exit_codes.append(0)
+                continue
             code, output = run_documented_command(command, tmp_path, substitutions)
             exit_codes.append(code)
             assert expected is None or output == expected, (
                 f"Update the output of this command in {PAGE.name}: {command}"
             )
+            if command.rstrip().endswith("/mnt/clients"):
+                assert output.count("/mnt/clients/pc003 is empty") == 1
             if "--verify" in command:
                 assert triad.servername in clients[0].read_text(encoding="utf-8"), output
     # The fourth command is a --check before the fleet is redirected.
