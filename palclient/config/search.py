@@ -35,7 +35,13 @@ from palclient.formats.access_key import (
     read_access_key,
     reject_appended_key,
 )
-from palclient.formats.ini import INI_NAMES, IniDocument, make_missing_servername_error, read_ini
+from palclient.formats.ini import (
+    INI_NAMES,
+    IniDocument,
+    find_misencoded_key,
+    make_missing_servername_error,
+    read_ini,
+)
 from palclient.formats.ini_servername_lint import (
     find_ignored_ports,
     find_ignored_servernames,
@@ -401,6 +407,7 @@ def _search_directories(
             continue
         if has_empty_servername(document):
             empty_documents.append(document)
+            servername_warnings += [warning.at(path) for warning in find_misencoded_key(document)]
             trail.append(SearchStep(place=place, found=EMPTY_SERVERNAME))
             continue
         if document.find() is not None:
@@ -553,7 +560,10 @@ def _make_config(
     ignored_servernames = find_ignored_servernames(document)
     # An ignored SERVERNAME line appears in both lists. Keep the warning that includes advice.
     with_advice = {(warning.line, warning.column): warning for warning in ignored_servernames}
-    ignored_settings = find_ignored_settings(document)
+    ignored_settings = (
+        *find_ignored_settings(document),
+        *find_misencoded_key(document, ACCESS_KEY.key),
+    )
     return Config(
         servername=servername,
         source=source,

@@ -28,6 +28,7 @@ SITE_SETTINGS_KEY = "LICENSE_SITE_SETTINGS"
 # Lists the settings that the user file overrides instead of inheriting.
 OVERRIDDEN_SETTINGS_KEY = "LICENSE_OWN_SETTINGS"
 SIZE_LIMIT_BYTES = 1 << 20
+MIXED_ENCODING = "it is 8-bit text in a UTF-16 file"
 
 _INI = FileFormatSpec(
     content="INI content",
@@ -372,6 +373,8 @@ def _find_near_miss(document: IniDocument) -> tuple[int | None, str]:
 
     The caller has found no usable SERVERNAME, so any entry for it in the file is an ignored one.
     """
+    if warning := next(find_misencoded_key(document), None):
+        return warning.line, f" Line {warning.line} is ignored: {MIXED_ENCODING}."
     if ignored_entries := document.entries(KEY):
         entry = ignored_entries[0]
         shadowing_reason = entry.shadowed_by  # A phrase, or "" if nothing overrides the entry.
@@ -410,6 +413,18 @@ def _make_conflict_error(document: IniDocument, first: IniEntry, other: IniEntry
         column=other.column,
         advice="Delete the wrong line, or comment it out with a ';'.",
     )
+
+
+def find_misencoded_key(document: IniDocument, key: str = KEY) -> Iterator[IniWarning]:
+    """Yield one warning if ``key`` was appended to a UTF-16 file as 8-bit text, as by ``echo``."""
+    if not document.encoding.startswith("utf-16"):
+        return
+    # It must follow UTF-16 text or an 8-bit line, which excludes comments and longer keys.
+    pattern = rf"(?i)[\0\r\n\x80-\xff][^;#]?[ \t\"']{{0,80}}({re.escape(key)})[ \t]*+="
+    if match := re.search(pattern.encode(), document.raw):
+        preceding_text = document.raw[: match.start(1)].decode(document.encoding, "replace")
+        message = f"This {key} is ignored: {MIXED_ENCODING}. Retype the line in an editor."
+        yield IniWarning(line=len(LINE_END.split(preceding_text)), column=1, message=message)
 
 
 def _find_encoding_warnings(document: IniDocument) -> Iterator[IniWarning]:

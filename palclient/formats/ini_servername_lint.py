@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Iterator
 
 from palclient.errors import ServerNameError
-from palclient.formats.ini import IniDocument, IniEntry, IniWarning
+from palclient.formats.ini import IniDocument, IniEntry, IniWarning, find_misencoded_key
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
 from palclient.text.lexical import LINE_END
@@ -34,7 +34,7 @@ def has_empty_servername(document: IniDocument) -> bool:
 
 
 def find_ignored_servernames(document: IniDocument) -> tuple[IniWarning, ...]:
-    """Warn about SERVERNAME lines that are outside any section, overridden or continued."""
+    """Warn about SERVERNAME lines that are misplaced, overridden, continued or misencoded."""
     entries = document.entries()
     effective = document.find()
     effective_value = None if effective is None else _normalize(effective.value)
@@ -53,7 +53,7 @@ def find_ignored_servernames(document: IniDocument) -> tuple[IniWarning, ...]:
         warnings.append(IniWarning(line=entry.line, column=entry.column, message=message))
     if effective is not None:
         warnings += find_continued_servername(document, effective)
-    return tuple(warnings)
+    return (*warnings, *find_misencoded_key(document))
 
 
 def find_continued_servername(document: IniDocument, entry: IniEntry) -> Iterator[IniWarning]:

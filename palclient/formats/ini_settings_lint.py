@@ -11,7 +11,7 @@ from itertools import chain, islice
 from typing import NamedTuple
 
 from palclient.connection_settings import FALSE_VALUES, INI_OPTIONS, TLS
-from palclient.formats.ini import IniDocument, IniWarning
+from palclient.formats.ini import MIXED_ENCODING, IniDocument, IniWarning
 from palclient.formats.ini_key_matching import (
     match_known_alias,
     match_similar_name,
@@ -213,4 +213,4 @@ def _diagnose_mixed_encoding(document: IniDocument, line: str) -> _Problem | Non
         return None
     as_latin1 = line.encode(document.encoding, "replace").decode("latin-1")
     match = re.search(rf"{_KEY_PATTERN} *=", as_latin1)
-    return _Problem(match[1].upper(), "it is 8-bit text in a UTF-16 file") if match else None
+    return _Problem(match[1].upper(), MIXED_ENCODING) if match else None
