@@ -21,7 +21,7 @@ from fakeserver.model.errors import EXIT_REJECTED, FakeTriadError
 from fakeserver.runtime.main import run_node
 from fakeserver.runtime.signals import on_termination, wait_for_stop
 from palclient.errors import ConfigError
-from palclient.flags import RepeatedFlagDetector, explain_overridden
+from palclient.flags import RepeatedFlagDetector
 from palserver.model.addresses import format_server_name
 from palserver.model.roles import ROLES
 
@@ -31,8 +31,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = _parser()
     repeated = RepeatedFlagDetector(parser)
     options = parser.parse_args(arguments)
-    for flag, value in repeated.overridden():
-        print(f"warning: {explain_overridden(flag, value)}", file=sys.stderr)
+    for warning in repeated.list_warnings():
+        print(f"warning: {warning}", file=sys.stderr)
     try:
         _print_warnings(options)
         require_packages()

@@ -8,7 +8,7 @@ import time
 import uuid
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any, cast
 
@@ -22,6 +22,7 @@ from fakeserver.model.errors import FakeTriadError
 from fakeserver.runtime.authentication import create_peer_tls_context
 from fakeserver.runtime.clock import now_s
 from fakeserver.runtime.journal import Entry, read_entries, read_log_lines, read_report
+from palclient import logs
 from palserver.model.addresses import format_server_name
 
 REQUEST_TIMEOUT_S = 2.0  # Unless it is frozen, a node responds within a millisecond.
@@ -39,6 +40,17 @@ DEFAULT_TIMEOUT_S: float = _DefaultTimeout(5.0)
 def resolve_timeout_s(timeout: float, node: FakeNode) -> float:
     """Return the seconds to wait. pytest's ``--triad-heartbeat`` scales only the default."""
     return timeout * node._wait_scale if timeout is DEFAULT_TIMEOUT_S else timeout  # noqa: SLF001
+
+
+@lru_cache(maxsize=64)  # Warn once per triad, rather than for each of its nodes.
+def _warn_about_unknown_feature(cluster: str, fault: str, feature: str, *features: str) -> None:
+    logs.warn_visibly(
+        (cluster, fault, feature),
+        "%s(%r) has no effect, because the fake triad has no such feature. Its features are: %s.",
+        fault,
+        feature,
+        ", ".join(features) or "none",
+    )
 
 
 class FakeNode(FaultMethods):
@@ -292,8 +304,12 @@ class FakeNode(FaultMethods):
         new = catalog.with_default_id(new, str(uuid.uuid4()))
         # Validate the settings by converting the fault to JSON and back.
         new = catalog.from_json(to_json(new))
+        settings = self._process.settings
+        feature = getattr(new, "feature", None)
+        if feature is not None and feature not in settings.features:
+            _warn_about_unknown_feature(settings.cluster, new.name, feature, *settings.features)
         # Some faults need a bad license or certificate, which the node cannot sign itself.
-        self._credentials.issue_for_fault(self._process.settings, new.behavior())
+        self._credentials.issue_for_fault(settings, new.behavior())
         previous_faults = self._faults
         self._faults = catalog.with_fault(previous_faults, new)
         try:

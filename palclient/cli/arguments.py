@@ -9,7 +9,7 @@ from contextlib import contextmanager, redirect_stderr
 from io import StringIO
 
 from palclient.cli.output import print_error_json, print_json, print_message
-from palclient.flags import RepeatedFlagDetector, explain_overridden
+from palclient.flags import RepeatedFlagDetector
 from palclient.secrecy import hide_secrets
 
 _MAX_SECONDS = 3600
@@ -46,7 +46,10 @@ def json_if_interrupted(argv: list[str]) -> Iterator[None]:
 
 
 def parse_arguments(parser: argparse.ArgumentParser, argv: list[str]) -> argparse.Namespace:
-    """Parse the command line. With ``--json``, also report usage errors as JSON."""
+    """Parse the command line. With ``--json``, also report usage errors as JSON.
+
+    The result's ``argument_names`` lists what was typed, for commands that ignore some of it.
+    """
     # Capture argparse's messages, so that secrets in them can be hidden before printing.
     messages = StringIO()
     repeated_flags = RepeatedFlagDetector(parser)
@@ -57,8 +60,9 @@ def parse_arguments(parser: argparse.ArgumentParser, argv: list[str]) -> argpars
                 # `parse_args` would show the usage of the whole program.
                 command_parser = getattr(options, "parser", parser)
                 command_parser.error(f"unrecognized arguments: {' '.join(unknown)}")
-            for flag, value in repeated_flags.overridden():
-                print(f"warning: {explain_overridden(flag, value)}", file=messages)
+            for warning in repeated_flags.list_warnings():
+                print(f"warning: {warning}", file=messages)
+            options.argument_names = repeated_flags.list_names()
             return options
     except SystemExit as system_exit:
         if system_exit.code and "--json" in argv:

@@ -68,6 +68,8 @@ def run(options: argparse.Namespace) -> int:
         options.parser.error("specify exactly one of --for, --list or --return")
     if not options.list and not feature:
         options.parser.error("specify a feature")
+    if not is_borrowing:
+        _warn_about_ignored_arguments(options, feature)
     with Client(
         options.servers,
         ini=options.ini,
@@ -96,6 +98,24 @@ def run(options: argparse.Namespace) -> int:
         print_result(escape_unprintable(f"Borrowed: {feature} until {expiry:%Y-%m-%d %H:%M}"))
     is_usable = is_returning or not any(seat.problem for seat in seats)
     return ExitCode.OK if is_usable else ExitCode.FAILED
+
+
+def _warn_about_ignored_arguments(options: argparse.Namespace, feature: str | None) -> None:
+    """Warn about arguments that look as if they select the seats to list or return."""
+    ignored = [flag for flag in ("--count", "--version") if flag in options.argument_names]
+    if options.list:
+        for argument in filter(None, [feature, *ignored]):
+            _print_warning(f"{argument} is ignored, because --list shows all borrowed seats.")
+        return
+    for flag in ignored:
+        _print_warning(
+            f"{flag} is ignored, because --return returns all borrowed seats of {feature}."
+        )
+    if options.feature and options.feature != feature:
+        _print_warning(
+            f"{options.feature} is ignored, because --return takes one feature. To return it too,"
+            f" run palclient borrow --return {options.feature}."
+        )
 
 
 def _borrow(client: Client, feature: str, options: argparse.Namespace) -> BorrowedSeat:

@@ -8,9 +8,11 @@ import socket
 import sys
 from collections.abc import Collection, Iterator
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, TypedDict
 
+from palclient import logs
 from palclient.api_phrases import EACH_PUBLISHER_KEY, NEEDS_PUBLISHER_KEYS, PUBLIC_KEY_ADVICE
 from palclient.core.checkout import CheckoutTimeouts
 from palclient.core.json_fields import MAX_INTEGER
@@ -78,6 +80,12 @@ class ClientDefaults(Value):
         """Return ``timeout`` in seconds, or the default if it is None. Raises ConfigError."""
         return self.timeout_s if timeout is None else check_timeout(timeout)
 
+    def resolve_reacquire(self, reacquire: str | None) -> str:
+        """Return ``reacquire``, or the default if it is None or false. Raises ConfigError."""
+        if reacquire is not None and not reacquire and self.reacquire == "auto":
+            _warn_about_false_reacquire(quoted(reacquire))
+        return check_reacquire(reacquire or self.reacquire)
+
     def with_overrides(
         self,
         *,
@@ -96,7 +104,7 @@ class ClientDefaults(Value):
             timeout_s=self.resolve_timeout(timeout),
             retry=retry or self.retry,
             holder=holder or self.holder,
-            reacquire=check_reacquire(reacquire or self.reacquire),
+            reacquire=self.resolve_reacquire(reacquire),
             listener=check_listener(on_event) or self.listener,
         )
 
@@ -151,7 +159,7 @@ def check_arguments(
             timeout_s=defaults.resolve_timeout(timeout),
             wait_s=check_wait(wait),
         ),
-        reacquire=check_reacquire(reacquire or defaults.reacquire) == "auto",
+        reacquire=defaults.resolve_reacquire(reacquire) == "auto",
         offline=offline,
     )
 
@@ -312,6 +320,12 @@ def check_reacquire(text: str) -> str:
     if text not in ("auto", "never"):
         raise ConfigError(f'reacquire must be "auto" or "never", got {text!r}.')
     return text
+
+
+@lru_cache(maxsize=8)  # Warn once, rather than at every checkout.
+def _warn_about_false_reacquire(value: str) -> None:
+    message = 'reacquire=%s means "auto". To turn off reacquiring, pass reacquire="never".'
+    logs.warn_visibly(message, message, value)
 
 
 def make_closed_error() -> ClientClosed:

@@ -23,7 +23,7 @@ from pathlib import Path
 
 from palclient import __version__
 from palclient.errors import ConfigError, PalError
-from palclient.flags import RepeatedFlagDetector, explain_overridden
+from palclient.flags import RepeatedFlagDetector
 from palserver.cli import (
     check,
     etcd_certificates,
@@ -102,13 +102,13 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def _parse_args(argv: Sequence[str]) -> argparse.Namespace:
-    """Parse the command line, warning about paths that a repeated flag overrides."""
+    """Parse the command line, warning about values that a repeated flag overrides."""
     parser = build_parser()
     repeated = RepeatedFlagDetector(parser)
     arguments = parser.parse_args(argv)
     arguments.overridden = list(repeated.overridden())
-    for flag, value in arguments.overridden:
-        print(f"Warning: {explain_overridden(flag, value)}", file=sys.stderr)
+    for warning in repeated.list_warnings():
+        print(f"Warning: {warning}", file=sys.stderr)
     return arguments
 
 

@@ -94,6 +94,7 @@ def _execute_for_systemd(arguments: argparse.Namespace) -> None:
 
     name = arguments.name
     if arguments.uninstall:
+        service_settings.warn_about_other_service(arguments, systemd.read_installed(name))
         print(f"Removed {systemd.uninstall(name)}. The state directory was kept.")
         return
     if arguments.license is None and arguments.config is None:

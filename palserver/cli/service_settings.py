@@ -93,6 +93,42 @@ def load_installed_settings(installed: InstalledService | None) -> Settings | No
         return None
 
 
+def warn_about_other_service(
+    arguments: argparse.Namespace, installed: InstalledService | None
+) -> None:
+    """Warn if ``--uninstall`` comes with paths that the service to be removed does not use."""
+    if installed is None:
+        return
+    values: dict[str, Any] = {}
+    with suppress(ConfigError):  # A service with broken settings must still be removable.
+        flags, _ = run.build_parser().parse_known_args(installed.flags)
+        values["config"] = flags.config
+        values |= run.read_explicit_settings(flags)
+    for name in ("config", "license", "state_dir"):
+        if name not in values:
+            continue
+        used_paths = set(map(_resolve_path, _list_paths(values[name])))
+        for path in _list_paths(getattr(arguments, name)):
+            is_in_license_dir = name == "license" and _resolve_path(path.parent) in used_paths
+            if _resolve_path(path) not in used_paths and not is_in_license_dir:
+                warn(
+                    f"Removing the service {arguments.name}, which does not use"
+                    f" --{name.replace('_', '-')} {_redact_argument(str(path), is_file=True)}."
+                    " Only --name selects the service to remove."
+                )
+
+
+def _list_paths(value: Path | Sequence[Path] | None) -> Sequence[Path]:
+    return [value] if isinstance(value, Path) else value or []
+
+
+def _resolve_path(path: Path) -> Path:
+    """Follow links where possible. `Path.resolve` would raise for a loop."""
+    with suppress(OSError):
+        return Path(os.path.realpath(path))
+    return path
+
+
 def build_settings(
     arguments: argparse.Namespace, old: Settings | None, default_dir: Path | None
 ) -> Settings:

@@ -44,6 +44,7 @@ def execute(arguments: argparse.Namespace) -> None:
     """
     name = arguments.name
     if arguments.uninstall:
+        service_settings.warn_about_other_service(arguments, _read_installed(name))
         with _wrap_os_errors(f"remove the service {name}"):
             if not _stop_if_installed(name):
                 raise PalError(f"There is no service {name}.", advice="Check --name.")

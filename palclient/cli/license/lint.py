@@ -184,6 +184,11 @@ def _check_licenses(
     """Validate the license files as a server would, then check expiry dates and ``--ini``."""
     today = _get_check_date(options)
     publisher = read_key(options.key).public if options.key else options.publisher_key
+    if options.publisher_key not in (None, publisher):
+        print_message(
+            "warning: --publisher-key is ignored, because --key names a different key. To check"
+            " the signatures against --publisher-key, omit --key."
+        )
     main = find_main_license(options.file, licenses)
     result = validate_files(licenses, options_file, today=today, publisher=publisher, main=main)
     has_server_conflict = any(error.problem.advice == OTHER_SERVERS for error in result.errors)

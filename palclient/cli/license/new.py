@@ -242,7 +242,7 @@ def _find_argument_warnings(options: argparse.Namespace) -> Iterator[str]:
             " publisher_keys will reject it."
         )
     for flag, values in (("--expires", options.expires), ("--version", options.version)):
-        if len(values or ()) > 1:
+        if len(set(values or ())) > 1:
             yield (
                 f"{flag} is repeated; the last value ({values[-1] or 'permanent'}) applies to all"
                 " features. To use different values, create a second file or use `license sign`."

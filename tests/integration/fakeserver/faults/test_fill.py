@@ -76,3 +76,15 @@ def test_fill_renews_earlier_leases_between_checkouts() -> None:
 
     # 5,000 seats at 1,000 per checkout.
     assert len(ages) == 5
+
+
+@pytest.mark.parametrize("fault", ["fill", "expire"])
+def test_fault_for_unknown_feature_is_logged_once(
+    triad: FakeTriad, fault: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    for feature in ("X", "MISSPELLED"):
+        getattr(triad, fault)(feature)
+    triad.primary.play(fault, feature="x")
+    warnings = [message for message in caplog.messages if "has no effect" in message]
+    assert [text.split()[0] for text in warnings] == [f"{fault}('MISSPELLED')", f"{fault}('x')"]
+    assert "X, Y" in warnings[0]

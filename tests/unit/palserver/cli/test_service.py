@@ -221,3 +221,37 @@ def test_unit_keeps_path_of_etcd_that_only_target_machine_has(run_service, tmp_p
     result = run_service("--license=a.lic", "--etcd-program=elsewhere")
     assert str(tmp_path / "elsewhere") in result.out
     assert result.err == ""
+
+
+@pytest.mark.parametrize(
+    "installed_with, removed_with, warning_count",
+    [
+        ("--config=live.ini", "--config=staging.ini", 1),
+        ("--license=a.lic", "--config=staging.ini", 1),
+        ("--config=live.ini", "--license=b.lic", 1),
+        ("--config=live.ini", "--state-dir=staging", 1),
+        ("--config=live.ini", "--config=link.ini", 0),
+        ("--config=live.ini", "--license=a.lic", 0),
+        ("--license=.", "--license=a.lic", 0),
+        ("--config=live.ini", "--name=palserver", 0),
+    ],
+)
+def test_uninstall_warns_about_paths_of_another_service(
+    run_service, installed_with, removed_with, warning_count
+):
+    Path("live.ini").write_text("[palserver]\nlicense = a.lic\n")
+    Path("link.ini").symlink_to("live.ini")
+    assert run_service("--install", installed_with).exit_code == 0
+    result = run_service("--uninstall", removed_with)
+    assert result.exit_code == 0
+    assert result.err.count("Only --name selects") == warning_count
+    assert systemd.read_installed("palserver") is None
+
+
+def test_uninstall_warns_and_succeeds_although_settings_file_is_gone(run_service):
+    Path("live.ini").write_text("[palserver]\nlicense = a.lic\n")
+    run_service("--install", "--config=live.ini")
+    Path("live.ini").unlink()
+    result = run_service("--uninstall", "--config=staging.ini")
+    assert result.exit_code == 0
+    assert "staging.ini" in result.err

@@ -12,7 +12,7 @@ import pytest
 
 from palclient import cli
 from palclient.cli.license import summary
-from palclient.licenses.file.signing import new_key, write_key
+from palclient.licenses.file.signing import new_key, read_key, write_key
 from tests.support.license_cli import LINE_UNTIL_JUNE_2040, NODE_LOCKED_LINE, run_license
 
 
@@ -260,3 +260,13 @@ def test_lint_warns_about_license_file_with_txt_suffix(
     Path(txt_name).write_text(NODE_LOCKED_LINE)
     output = license_command(f"lint {lint_path}").out
     assert f"{txt_name}, line 1, column 1: warning: This file is not read" in output
+
+
+@pytest.mark.usefixtures("license_dat")
+def test_lint_warns_if_key_overrides_different_publisher_key(capsys):
+    command = "lint license.dat --json --on 2030-01-01 --key key.pem --publisher-key".split()
+    exit_code, out, err = run_license(capsys, *command, new_key().public.hex())
+    assert exit_code == 0
+    assert json.loads(out)["errors"] == 0
+    assert "--publisher-key is ignored" in err
+    assert run_license(capsys, *command, read_key("key.pem").public.hex())[2] == ""
