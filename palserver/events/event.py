@@ -102,7 +102,7 @@ def _describe_event(usage: UsageEvent) -> str:
         until = format_utc(checkout.borrowed_until)[:16].replace("T", " ")  # YYYY-MM-DD HH:MM
         text = f"Borrowed until {until} UTC. {text}".strip()
     if position := details.get("position"):
-        text = f"Position {position} in the queue."
+        text = f"Position {position} in the queue. {text}".rstrip()
     # Frequent denials are aggregated into one event, per client or else per IP address.
     if repeats := details.get("repeats"):
         text += f" Repeated {repeats} time{'s' * (repeats != 1)}; this was the last occurrence."

@@ -125,9 +125,28 @@ class SeatAllocator:
         if feasible:
             cheapest, _ = min(feasible, key=lambda candidate: self._plan_cost(*candidate))
             return cheapest
+        errors = {
+            suite: plan
+            for suite, plan in zip(eligible, plans, strict=True)
+            if isinstance(plan, ApiResponse)
+        }
+        return self._choose_error(request, errors)
+
+    def _choose_error(self, request: Checkout, errors: Mapping[str, ApiResponse]) -> ApiResponse:
+        """Choose which alternative's error to report. ``errors`` is keyed by suite."""
         # Prefer a retryable error (503, 409) to a permanent one (403).
-        errors = [plan for plan in plans if isinstance(plan, ApiResponse)]
-        return max(errors, key=lambda error: error.status)
+        preferred = max(errors.values(), key=lambda error: error.status)
+        if not (request.queue and "retry_after_s" in preferred.body):
+            return preferred
+
+        # Tell a waiting client about an alternative that can serve it eventually.
+        def rank(suite: str) -> tuple[int, bool, bool]:
+            suite_request = replace(request, feature=suite, version=_ANY_VERSION)
+            is_unusable = bool(suite) and self._is_blocked_in_empty_pool(suite_request)
+            return errors[suite].status, self._is_large_enough(request, suite), not is_unusable
+
+        retryable = [suite for suite, error in errors.items() if "retry_after_s" in error.body]
+        return errors[max(retryable, key=rank)]
 
     def _plan_cost(self, plan: list[SeatAllocation], spans: list[SeatSpan]) -> tuple[bool, int]:
         """Return a sort key for choosing among alternative seat allocations; lower is better.
@@ -383,8 +402,8 @@ class SeatAllocator:
             self.table, self.groups, feature, licensed, self.counts, reusable_indexes=reusable
         )
         available = counter.get_availability(needed)
-        if available.allowed < needed.count <= available.free:
-            return self._seats_reserved_error(needed, available, licensed)
+        if error := self._check_reservations(needed, counter, available, licensed):
+            return error
         # Set seats aside for checkouts queued earlier, or newcomers would take every seat freed
         # between their polls. A long queue implies a full pool, for which this loop is skipped.
         if available.free > 0 and available.allowed >= needed.count:
@@ -466,18 +485,31 @@ class SeatAllocator:
             "seats-taken", detail, feature=feature, in_use=in_use, total=total
         )
 
-    def _seats_reserved_error(
-        self, request: Checkout, available: SeatAvailability, licensed: list[SeatSpan]
-    ) -> ApiResponse:
-        """Build the error for a checkout that fails because free seats are reserved for others."""
+    def _check_reservations(
+        self,
+        request: Checkout,
+        counter: FreeSeatCounter,
+        available: SeatAvailability,
+        licensed: list[SeatSpan],
+    ) -> ApiResponse | None:
+        """Return an error if the checkout fails because seats are reserved for others."""
         feature = request.feature
+        if available.allowed < request.count <= available.free:
+            line = self.counts.reservations(feature).first_unused_line() if self.counts else 0
+            detail = (
+                f"{available.free - available.allowed} of {available.free} free seats of"
+                f" {feature!r} are reserved for others (seats requested: {request.count}). The"
+                f" first unused reservation is on line {line} of the options file."
+            )
+        elif request.queue and available.free > 0 and counter.exceeds_unreserved_seats(request):
+            # Tell a waiting client that check-ins cannot help it.
+            detail = (
+                f"Even if all seats of {feature!r} were free, too many would be reserved for"
+                f" others by the options file (seats requested: {request.count})."
+            )
+        else:
+            return None
         total = count_seats(licensed)
-        line = self.counts.reservations(feature).first_unused_line() if self.counts else 0
-        detail = (
-            f"{available.free - available.allowed} of {available.free} free seats of {feature!r}"
-            f" are reserved for others (seats requested: {request.count}). The first unused"
-            f" reservation is on line {line} of the options file."
-        )
         in_use = self.table.seats_in_use(feature)
         return self._retryable_error(
             "reserved", detail, feature=feature, in_use=in_use, total=total
@@ -517,19 +549,39 @@ class SeatAllocator:
         """Whether a MAX or RESERVE rule currently prevents a queued checkout from getting seats.
 
         ``suites`` lists the product bundles that license the feature, with "" for a standalone
-        license. Any one of them is enough, so they only block the checkout if all are blocked.
+        license. Any one of them is enough, so they only block the checkout if all are blocked, or
+        if the rules leave none that could ever serve it.
         """
         if self._violates_max_or_reserve(request):
             return True
-        if not suites:
+        suite_requests = [
+            replace(request, feature=suite, version=_ANY_VERSION) for suite in set(suites) - {""}
+        ]
+        blocked = list(filter(self._violates_max_or_reserve, suite_requests))
+        if blocked and len(blocked) == len(set(suites)):
+            return True
+        unusable = {suite.feature for suite in blocked if self._is_blocked_in_empty_pool(suite)}
+        if not unusable:
             return False
-        for suite in suites:
-            if not suite:
-                return False
-            suite_request = replace(request, feature=suite, version=_ANY_VERSION)
-            if not self._violates_max_or_reserve(suite_request):
-                return False
-        return True
+        return not any(self._is_large_enough(request, suite) for suite in set(suites) - unusable)
+
+    def _is_blocked_in_empty_pool(self, request: Checkout) -> bool:
+        """Whether MAX or RESERVE would hold the checkout back even if all seats were free."""
+        licensed = self.list_licensed_spans(request.feature)
+        counter = FreeSeatCounter(self.table, self.groups, request.feature, licensed, self.counts)
+        exceeds_max = self._check_max_rules(request, None) is not None
+        return exceeds_max or counter.exceeds_unreserved_seats(request)
+
+    def _is_large_enough(self, request: Checkout, suite: str) -> bool:
+        """Whether a suite, or "" for the standalone license, has enough seats if all are free."""
+        eligible = find_eligible_seats(request, self.config, self.rules, self.wall_s)
+        if isinstance(eligible, ApiResponse):
+            return False
+        pool_requests = self.split_by_pool(request, suite, eligible.get(suite, []))
+        return not isinstance(pool_requests, ApiResponse) and all(
+            count_seats(spans, self.list_licensed_spans(pool_request.feature)) >= request.count
+            for pool_request, spans in pool_requests
+        )
 
     def check_usage_limits(self, request: Checkout) -> ApiResponse | None:
         """Return an error if the checkout would exceed a MAX quota, or usage is not yet known.
@@ -567,8 +619,8 @@ class SeatAllocator:
         licensed = self.list_licensed_spans(feature)
         counter = FreeSeatCounter(self.table, self.groups, feature, licensed, counts)
         available = counter.get_availability(request)
-        # True if enough seats are free, but this client may not take that many.
-        return available.allowed < request.count <= available.free
+        are_free_seats_reserved = available.allowed < request.count <= available.free
+        return are_free_seats_reserved or counter.exceeds_unreserved_seats(request)
 
     def _check_max_rules(
         self, request: Checkout, counts: HeldSeatCounts | None

@@ -20,7 +20,7 @@ from palserver.licensing.rules.option_rules import Holder
 from palserver.licensing.rules.reservations import ReserveLines
 from palserver.licensing.tracking.seat_counts import HeldSeatCounts
 from palserver.licensing.tracking.sharing import SharingGroupIndex
-from palserver.model.license_lines import SeatSpan, count_seats
+from palserver.model.license_lines import SeatSpan, count_seats, covers_version
 from palserver.model.occupancy import SeatRequirement
 from palserver.model.requests import Checkout
 from palserver.model.seats import SeatGrant, SeatTable, require_grant
@@ -116,6 +116,24 @@ class FreeSeatCounter:
         if self._reservation_counts is None or free <= 0:
             return SeatAvailability(free, free)  # No reservations, or no seats to apply them to.
         return self._apply_reservations(request, self._reservation_counts, free, free_for_version)
+
+    def exceeds_unreserved_seats(self, request: Checkout) -> bool:
+        """Whether others' reservations leave too few seats, both now and in an empty pool."""
+        counts = self._reservation_counts
+        if counts is None:
+            return False
+        reservations = counts.reservations(self._feature)
+        for_client = reservations.count_reserved(self._matching_reservations(request.client))
+        if for_client >= request.count:
+            return False
+        for_others = reservations.total - for_client
+        limit = count_seats(self._licensed) - for_others
+        if len(self._versions) > 1:
+            spans = [span for span in self._licensed if covers_version(span.line, request.version)]
+            any_version = counts.rules.count_reserved_for_any_version(self._feature)
+            limit = min(limit, count_seats(spans, self._licensed) - min(for_others, any_version))
+        # An owner who runs an old version leaves more new seats than an unused reservation does.
+        return limit < request.count and self.get_availability(request).allowed < request.count
 
     def _apply_reservations(
         self, request: Checkout, counts: HeldSeatCounts, free: int, free_for_version: int | None

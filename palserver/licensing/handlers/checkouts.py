@@ -251,7 +251,11 @@ class CheckoutHandler:
         position = state.queue.position(request)
         events: tuple[UsageEvent, ...] = ()
         if new_records:
-            events = (request_event("QUEUED", request, position=position, type=error.body["type"]),)
+            denial = error.body
+            event = request_event(
+                "QUEUED", request, position=position, type=denial["type"], cause=denial["detail"]
+            )
+            events = (event,)
         body = {
             "id": request.id,
             "position": position,

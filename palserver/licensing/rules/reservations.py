@@ -68,6 +68,10 @@ class ReservationCounter:
         """
         return any(self._sizes[line] - self._usage_upper_bound[line] >= count for line in rules)
 
+    def count_reserved(self, rules: ReserveLines) -> int:
+        """Count the seats that these RESERVE rules reserve, used or not."""
+        return sum(self._sizes[line] for line in rules)
+
     def unused_by_line(self) -> dict[int, int]:
         """Return the unused seats of each RESERVE rule, by line number."""
         unused = {line: self._base_unused(line) for line in self._sizes}
