@@ -25,6 +25,7 @@ from palclient.translation.user_messages import (
     UNKNOWN_ISSUER_DETAIL,
     UNUSABLE,
     WAS_IDLE,
+    choose_message_key,
 )
 
 
@@ -195,9 +196,13 @@ class CheckoutDenied(PalError):
         self.feature = feature
         self.reason = reason
 
+    @property
+    def _message_key(self) -> str:
+        return self.reason
+
     def _describe_for_user(self) -> str:
         texts = BORROW_DENIALS if self._is_for_loan else DENIALS
-        return translate(texts.get(self.reason, DENIED), feature=self.feature)
+        return translate(texts.get(self._message_key, DENIED), feature=self.feature)
 
 
 class SeatsTaken(CheckoutDenied):
@@ -210,6 +215,8 @@ class SeatsTaken(CheckoutDenied):
     """
 
     retryable = True
+    # The cause of a wait that timed out, whose ``reason`` is always "seats-taken".
+    _wait_message_key = ""
 
     def __init__(
         self,
@@ -227,6 +234,10 @@ class SeatsTaken(CheckoutDenied):
         self.in_use = in_use
         self.total = total
         self.retry_after_s = retry_after_s
+
+    @property
+    def _message_key(self) -> str:
+        return self._wait_message_key or choose_message_key(self.reason, self.in_use, self.total)
 
 
 class LocalLicenseRefused(CheckoutDenied):
@@ -347,6 +358,7 @@ class LeaseLost(PalError):
     code = -41
     feature = ""
     cause = ""
+    _message_key = ""  # A key of LOSSES. Takes precedence over the cause.
     _for_user = mark(
         "The program no longer has its license. Save your work, and check your network"
         " connection or ask your administrator."
@@ -372,7 +384,8 @@ class LeaseLost(PalError):
     def _describe_for_user(self) -> str:
         if self.reason.startswith(IDLE_REASON):
             return translate(WAS_IDLE)
-        return translate(LOSSES.get(self.cause, self._for_user), feature=self.feature)
+        text = LOSSES.get(self._message_key or self.cause, self._for_user)
+        return translate(text, feature=self.feature)
 
 
 class LeaseForked(LeaseLost):

@@ -48,6 +48,8 @@ class Waiting(Value):
     of: int
     reason: str = field(default="", compare=False, repr=False)
     detail: str = field(default="", compare=False, repr=False)
+    # Selects the dialog's text, because ``reason`` does not say whether the pool is full.
+    _message_key: str = field(default="", compare=False, repr=False)
 
     def __reduce__(self) -> tuple[object, ...]:
         # Earlier releases cannot load a pickle with additional fields.
@@ -56,8 +58,8 @@ class Waiting(Value):
         return unpickle, (type(self), members)
 
     def __setstate__(self, values: list[object]) -> None:
-        """Load a pickle from the first release, which has no reason or detail."""
-        super().__setstate__([*values, "", ""])
+        """Load a pickle from the first release, which has only the first three fields."""
+        super().__setstate__([*values, "", "", ""])
 
 
 class Suspect(Value):

@@ -18,7 +18,7 @@ from palclient.cli.arguments import add_server_arguments, number_of_seconds
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_message
 from palclient.errors import explain
-from palclient.events import Event, Lost, Reacquired
+from palclient.events import Event, Lost, Reacquired, Waiting
 from palclient.platforms.console import call_at_session_end
 from palclient.platforms.processes import (
     ProcessTree,
@@ -31,6 +31,8 @@ from palclient.platforms.processes import (
 FORWARDED_SIGNALS = ("SIGTERM", "SIGHUP", "SIGUSR1", "SIGUSR2", "SIGXCPU", "SIGALRM")
 # A terminal also sends these directly to the child.
 TERMINAL_SIGNALS = ("SIGINT", "SIGQUIT", "SIGBREAK")
+# The causes of a wait that come from the options file.
+RULE_REASONS = ("over-max", "reserved")
 GRACE_S = 10.0  # Time between terminating the child and killing it.
 WAIT_SLICE_S = 0.2  # Maximum delay for a signal that does not interrupt the main thread.
 REAP_INTERVAL_S = 1.0  # How often to reap zombies when running as PID 1 in a container.
@@ -178,12 +180,16 @@ def _make_outage_listener(feature: str) -> Callable[[float], None]:
 
 
 def make_loss_listener(feature: str, stop: Callable[[], None] | None) -> Callable[[Event], None]:
-    """Return a listener that reports a lost or reacquired seat, and calls ``stop`` on loss."""
+    """Return a listener that reports a lost or reacquired seat, and calls ``stop`` on loss.
+
+    It also says once if a rule holds the job back, because such a wait may never end.
+    """
+    is_rule_reported = False
     is_stopping = False
     is_lost = False
 
     def on_event(event: Event) -> None:
-        nonlocal is_stopping, is_lost
+        nonlocal is_rule_reported, is_stopping, is_lost
         if is_stopping:
             return
         if isinstance(event, Lost):
@@ -196,6 +202,9 @@ def make_loss_listener(feature: str, stop: Callable[[], None] | None) -> Callabl
         elif isinstance(event, Reacquired) and is_lost:
             is_lost = False
             print_message(f"palclient: reacquired a seat for {feature}")
+        elif isinstance(event, Waiting) and event.reason in RULE_REASONS and not is_rule_reported:
+            is_rule_reported = True
+            print_message(f"palclient: waiting for {feature}: {event.detail}")
 
     return on_event
 

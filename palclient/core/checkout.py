@@ -82,7 +82,7 @@ class QueuePoller:
         self._checkout_id = checkout_id
         self._on_waiting = on_waiting
         self._queued_at = inf
-        self._reported: Waiting | None = None
+        self._reported: tuple[Waiting, str] | None = None
         self._report_due_at = -inf
 
     def handle_reply(self, reply: Reply, now: float) -> float | None:
@@ -107,10 +107,9 @@ class QueuePoller:
     def _report_position(self, reply: QueuedReply, now: float) -> None:
         """Report the queue position and cause, throttling repeats to avoid flooding listeners."""
         event = reply.to_event(self._checkout_id)
-        previous = self._reported
-        has_changed = previous is None or event != previous or event.reason != previous.reason
-        if has_changed or now >= self._report_due_at:
-            self._reported = event
+        cause = reply.denial.message_key if reply.denial else ""
+        if (event, cause) != self._reported or now >= self._report_due_at:
+            self._reported = (event, cause)
             self._report_due_at = now + reply.poll_s * (1 - JITTER)
             self._on_waiting(event)
 

@@ -235,15 +235,7 @@ def make_access_error(detail: str, node: str, feature: str = "") -> CheckoutDeni
 def make_denial_error(request: CheckoutRequest, reply: Reply) -> PalError:
     """Build the exception for a checkout that was denied or timed out in the master's queue."""
     if isinstance(reply, QueuedReply):
-        return SeatsTaken(
-            f"{request.feature}: all seats are taken. Timed out waiting at position"
-            f" {reply.position} of {reply.of} in the queue.",
-            feature=request.feature,
-            reason="seats-taken",
-            retry_after_s=reply.poll_s,
-            code=-4,  # The FLEXlm error code for "all licenses in use".
-            advice=ADVICE["seats-taken"],
-        )
+        return _make_wait_timeout_error(request, reply)
     if not isinstance(reply, ErrorReply) or reply.name in CLIENT_ERRORS:
         return make_unexpected_reply_error(request, reply)
     message = (
@@ -264,6 +256,30 @@ def make_denial_error(request: CheckoutRequest, reply: Reply) -> PalError:
         code=reply.code,
         advice=advice,
     )
+
+
+def _make_wait_timeout_error(request: CheckoutRequest, reply: QueuedReply) -> SeatsTaken:
+    """Build the exception for a wait that timed out, with the cause if the server gave one.
+
+    Only the texts depend on the cause, because applications compare the reason and the code.
+    """
+    denial = reply.denial
+    message = f"Timed out waiting at position {reply.position} of {reply.of} in the queue."
+    if denial is None or denial.message_key == "seats-taken":
+        message = f"all seats are taken. {message}"
+    if denial is not None:
+        message = f"{message} {denial.description}"
+    error = SeatsTaken(
+        f"{request.feature}: {message}",
+        feature=request.feature,
+        reason="seats-taken",
+        retry_after_s=reply.poll_s,
+        code=-4,  # The FLEXlm error code for "all licenses in use".
+        advice=ADVICE[denial.name if denial else "seats-taken"],
+    )
+    if denial is not None:
+        error._wait_message_key = denial.message_key  # noqa: SLF001 - the same package
+    return error
 
 
 def make_unexpected_reply_error(request: Request, reply: Reply) -> ProtocolError:

@@ -29,6 +29,7 @@ from palclient.core.json_fields import (
 from palclient.events import Waiting
 from palclient.licenses.versions import version_key
 from palclient.models import Grant, Holder, Role
+from palclient.translation.user_messages import choose_message_key
 from palclient.values import Value, replace
 
 PROBLEM_PREFIX = "urn:palclient:problem:"
@@ -123,6 +124,7 @@ class QueuedReply(Value):
             of=self.of,
             reason=self.denial.name if self.denial else "",
             detail=self.denial.description if self.denial else "",
+            _message_key=self.denial.message_key if self.denial else "",
         )
 
 
@@ -172,6 +174,11 @@ class ErrorReply(Value):
     def description(self) -> str:
         """The server's description of this error: ``detail``, else ``title``, else ``name``."""
         return self.detail or self.title or self.name
+
+    @property
+    def message_key(self) -> str:
+        """The key of the text that explains this denial to an end user."""
+        return choose_message_key(self.name, self.in_use, self.total)
 
     @property
     def is_master(self) -> bool | None:

@@ -55,6 +55,7 @@ def _warning(advice: str) -> FindingDefinition:
 
 
 _CORRECT_NAMES = "Correct SERVERNAME. Run `palclient config` to see where it is set."
+_WAIT = "Wait until a seat is returned. `palclient status --usage` shows who holds the seats."
 _NEW_LICENSE = "Install a new license file on each server."
 _OVERLOADED = "The master is overloaded, but the network is working. Check the server's load."
 _ACCESS_KEY = (
@@ -312,9 +313,7 @@ FEATURES = CheckDefinition(
             " license lines that are not being served."
         ),
         "expired": _failure(_NEW_LICENSE),
-        "full": _failure(
-            "Wait until a seat is returned. `palclient status --usage` shows who holds the seats."
-        ),
+        "full": _failure(_WAIT),
         "some-full": _warning("`palclient status --usage` shows who holds the seats."),
     },
 )
@@ -336,6 +335,17 @@ SEAT = CheckDefinition(
         ),
         "unauthorized": _failure(_ACCESS_KEY),
         "denied": _failure("Correct the license file or the options file on the servers."),
+        "seats-taken": _failure(_WAIT, reported_as="denied"),
+        "over-max": _failure(
+            "Return a seat that counts toward this MAX limit, or ask the server administrator to"
+            " raise the limit.",
+            reported_as="denied",
+        ),
+        "reserved": _failure(
+            "Wait until an unreserved seat is returned, or ask the server administrator for a"
+            " reservation.",
+            reported_as="denied",
+        ),
         "no-seat": _failure("Set PALCLIENT_LOG=debug to see each request."),
         "late": _failure("Try again with a longer --timeout."),
     },

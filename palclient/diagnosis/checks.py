@@ -559,18 +559,16 @@ def _check_features(data: DiagnosticData) -> Assessment:
     if data.feature is not None and not pools:
         available = ", ".join(pool.feature for pool in data.usage) or "none"
         return "", [("unknown", f"There is no feature {data.feature}. Available: {available}")]
-    return _assess_pools(pools, today=data.at.date().isoformat())
+    granted_feature = data.grant.feature if data.grant else None
+    return _assess_pools(pools, granted_feature, today=data.at.date().isoformat())
 
 
-def _assess_pools(pools: list[FeatureUsage], today: str) -> Assessment:
+def _assess_pools(pools: list[FeatureUsage], granted_feature: str | None, today: str) -> Assessment:
     """Report the seat pools that are full or have expired. ``today`` is an ISO date."""
-    free_pool_count = sum(map(_has_free_seat, pools))
+    full_pools = [pool for pool in pools if not _has_free_seat(pool, granted_feature)]
+    free_pool_count = len(pools) - len(full_pools)
     reason = "some-full" if free_pool_count else "full"
-    findings = [
-        (reason, f"{pool.feature}: {_format_seats(pool)}")
-        for pool in pools
-        if not _has_free_seat(pool)
-    ]
+    findings = [(reason, f"{pool.feature}: {_format_seats(pool)}") for pool in full_pools]
     findings += [
         ("expired", f"{pool.feature}: expired on {pool.expires}")
         for pool in pools
@@ -582,7 +580,10 @@ def _assess_pools(pools: list[FeatureUsage], today: str) -> Assessment:
     return f"{free_pool_count} of {len(pools)} have free seats", findings
 
 
-def _has_free_seat(pool: FeatureUsage) -> bool:
+def _has_free_seat(pool: FeatureUsage, granted_feature: str | None) -> bool:
+    # Only the test checkout can tell whether a reserved seat is for this user.
+    if pool.reserved and pool.feature == granted_feature:
+        return True
     # A feature without a number of seats is unlimited, or its note says why it has none.
     return pool.in_use + pool.reserved < pool.total or not pool.total
 

@@ -48,6 +48,8 @@ FAST_RESPONSE_S = 0.3
 KILL_TIMEOUT_S = 0.2
 # The delay between retries through a load balancer.
 LOAD_BALANCER_INTERVAL_S = 0.05
+# How many pools to try for a reserved seat. The server logs each denial.
+MAX_RESERVED_POOLS = 10
 
 STEP_COUNT = 5
 
@@ -183,10 +185,28 @@ def _query_servers(
 
 
 def _try_checkout(client: Client, data: DiagnosticData, timeout_s: float) -> DiagnosticData:
-    """Check out a seat and release it immediately, recording the grant or the error."""
+    """Test a checkout. If all free seats are reserved, look for one that is for this user."""
     feature = choose_feature(data)
-    if feature is None:
+    if feature is not None:
+        return _try_feature(client, data, feature, timeout_s)
+    if data.feature is not None:
         return data
+    deadline = monotonic() + timeout_s
+    pools = [pool for pool in data.usage if pool.reserved and pool.in_use < pool.total]
+    for pool in pools[:MAX_RESERVED_POOLS]:
+        remaining_s = deadline - monotonic()
+        if remaining_s <= 0:
+            break
+        result = _try_feature(client, data, pool.feature, remaining_s)
+        if result.grant is not None:
+            return result
+    return data
+
+
+def _try_feature(
+    client: Client, data: DiagnosticData, feature: str, timeout_s: float
+) -> DiagnosticData:
+    """Check out a seat and release it immediately, recording the grant or the error."""
     try:
         with client.checkout(feature, timeout=timeout_s, offline="never") as lease:
             return replace(data, grant=lease.grant)

@@ -7,6 +7,10 @@ any existing entry in place: the entries of a text that was reworded twice form 
 # Text -> the ID that an earlier release used for it. Grouped by the module of the current text.
 RELEASED_IDS = {
     # user_messages.py, errors.py
+    (
+        "Too few licenses for {feature} are free, or others are ahead of you in the queue."
+        " Try again later."
+    ): "All licenses for {feature} are in use. Try again when one is free.",
     "Your administrator has revoked your license for {feature}. Save your work, and try again.": (
         "Your administrator has taken back your license for {feature}. Save your work, and start"
         " the program again."
@@ -297,6 +301,14 @@ RELEASED_IDS = {
         " new license."
     ),
     # dialog/pages/
+    (
+        "Too few licenses for {feature} are free, or others are ahead of you in the queue."
+        " You can wait for your turn."
+    ): "You can wait until a license for {feature} becomes available.",
+    (
+        "Too few licenses for {feature} are free, or others are ahead of you in the queue."
+        " The program will continue when it is your turn."
+    ): "The program will continue as soon as a license for {feature} becomes available.",
     "All licenses are in use": "No license is free",
     "No license is available to you right now": "No license is free",
     "Could not get a license": "You cannot get a license",

@@ -12,7 +12,13 @@ _NOT_LICENSED = mark(
 _NOT_ALLOWED = mark(
     "You are not allowed to use {feature} on this computer. Ask your administrator for access."
 )
+# Not a reason code: the server also says "seats-taken" if some seats are free.
+TOO_FEW_FREE = "too-few-free"
 DENIALS = {
+    TOO_FEW_FREE: mark(
+        "Too few licenses for {feature} are free, or others are ahead of you in the queue."
+        " Try again later."
+    ),
     "seats-taken": mark("All licenses for {feature} are in use. Try again when one is free."),
     "over-max": mark(
         "You or your group have reached the limit on licenses for {feature}. Close the program"
@@ -242,3 +248,9 @@ CONFIG_PROBLEMS = {
         " settings folder."
     ),
 }
+
+
+def choose_message_key(reason: str, in_use: int | None, total: int | None) -> str:
+    """Return the key in ``DENIALS`` for a denial, so that only a full pool is called full."""
+    has_free_seats = in_use is not None and total is not None and in_use < total
+    return TOO_FEW_FREE if reason == "seats-taken" and has_free_seats else reason

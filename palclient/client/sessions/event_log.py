@@ -12,7 +12,7 @@ class EventLogger:
     def __init__(self) -> None:
         # Both are keyed by lease ID.
         self._features: dict[str, str] = {}
-        self._logged_positions: dict[str, int] = {}
+        self._logged_waits: dict[str, tuple[int, str]] = {}  # The position and the reason.
 
     def add(self, lease_id: str, feature: str) -> None:
         """Record a lease's feature until its ``Returned`` event or a call to `remove`."""
@@ -21,7 +21,7 @@ class EventLogger:
     def remove(self, lease_id: str) -> None:
         """Stop logging the events of a lease."""
         self._features.pop(lease_id, None)
-        self._logged_positions.pop(lease_id, None)
+        self._logged_waits.pop(lease_id, None)
 
     def write(self, event: events.Event) -> None:
         """Log an event: ``Lost`` at WARNING level, and all others at INFO."""
@@ -32,16 +32,16 @@ class EventLogger:
             self.remove(event.lease_id)
 
     def _log_event(self, level: str, event: events.Event) -> None:
-        """Format and log an event, skipping unknown leases and unchanged queue positions."""
+        """Format and log an event, skipping unknown leases and unchanged waits."""
         if isinstance(event, events.MasterChanged):
             logs.write(level, "The master is now %s (term %d).", event.new, event.term)
         elif isinstance(event, events.Resumed):
             logs.write(level, "The process was not running for at least %.1f s.", event.gap_s)
         elif feature := self._features.get(event.lease_id):
-            logged_position = self._logged_positions.pop(event.lease_id, None)
+            logged_wait = self._logged_waits.pop(event.lease_id, None)
             if isinstance(event, events.Waiting):
-                self._logged_positions[event.lease_id] = event.position
-                if event.position == logged_position:
+                self._logged_waits[event.lease_id] = (event.position, event.reason)
+                if (event.position, event.reason) == logged_wait:
                     return
             logs.write(
                 level, "%s: %s (lease %.8s).", feature, _describe_event(event), event.lease_id
@@ -54,7 +54,8 @@ def _describe_event(event: events.Event) -> str:
         case events.Acquired():
             return f"checked out {_describe_grant(event.grant)}"
         case events.Waiting():
-            return f"waiting for a seat, at position {event.position} of {event.of} in the queue"
+            text = f"waiting for a seat, at position {event.position} of {event.of} in the queue"
+            return f"{text}: {event.detail.rstrip('.')}" if event.detail else text
         case events.Suspect():
             return f"the renewal is overdue; the lease expires in {event.expires_in_s:.1f} s"
         case events.Recovered():

@@ -358,6 +358,7 @@ class DialogController:
         servers = self._observer.machine_info.servers
         if self._server_form.entered_servers:
             servers = str(self._server_form.entered_servers.servername)
+        waiting = self._checkout.queue_position
         return PageRenderState(
             state=PageKind.HELP if navigator.shows_help else navigator.state,
             product=self.product,
@@ -366,7 +367,8 @@ class DialogController:
             servers=servers,
             suggested_servers=self._server_form.draft,
             error=self._checkout.error,
-            queue_position=self._checkout.queue_position,
+            queue_position=waiting,
+            wait_message_key=waiting._message_key if waiting else "",  # noqa: SLF001
             holders=self._checkout.holders,
             lease_snapshot=self._observer.lease_snapshot,
             site_has_feature=self._observer.site_has_feature,

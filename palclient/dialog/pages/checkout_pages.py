@@ -23,6 +23,7 @@ from palclient.errors import CheckoutDenied, SeatsTaken
 from palclient.models import SeatHolder
 from palclient.text.excerpt import escape_unprintable
 from palclient.translation import mark, translate
+from palclient.translation.user_messages import DENIALS, DENIED, TOO_FEW_FREE
 from palclient.values import replace
 
 MAX_HOLDERS = 200
@@ -37,6 +38,16 @@ _POOL_FULL_TEXTS = {
     PageKind.POOL_FULL: mark("You can wait until a license for {feature} becomes available."),
     PageKind.QUEUED: mark(
         "The program will continue as soon as a license for {feature} becomes available."
+    ),
+}
+_TOO_FEW_FREE_TEXTS = {
+    PageKind.POOL_FULL: mark(
+        "Too few licenses for {feature} are free, or others are ahead of you in the queue."
+        " You can wait for your turn."
+    ),
+    PageKind.QUEUED: mark(
+        "Too few licenses for {feature} are free, or others are ahead of you in the queue."
+        " The program will continue when it is your turn."
     ),
 }
 # A license that was rejected for one of these causes may be accepted on the next attempt.
@@ -134,16 +145,27 @@ def build_server_form_page(context: PageRenderState) -> Page:
     return _with_license_alternative(page, context, ButtonAction.CONNECT, purchase_button)
 
 
-def build_pool_full_page(context: PageRenderState) -> Page:
-    """Build the page that lists who is using the seats, with the queue position if waiting."""
+def _describe_shortage(context: PageRenderState) -> tuple[str, str]:
+    """Return the heading and text that say why there is no seat, from the latest response."""
     assert isinstance(context.error, SeatsTaken)
-    if context.error.reason == "seats-taken":
+    key = context.error._message_key  # noqa: SLF001 - the same package
+    if context.state is PageKind.QUEUED:
+        key = context.wait_message_key or key
+    heading = translate("No license is available to you right now")
+    if key == "seats-taken":
         heading = translate("All licenses are in use")
-        text = translate(_POOL_FULL_TEXTS[context.state], feature=context.product.name)
+        text = _POOL_FULL_TEXTS[context.state]
+    elif key == TOO_FEW_FREE:
+        text = _TOO_FEW_FREE_TEXTS[context.state]
     else:
         # Seats may be unused, but they are reserved for others or exceed the user's limit.
-        heading = translate("No license is available to you right now")
-        text = format_user_message(context.error, context.product.name)
+        text = DENIALS.get(key, DENIED)
+    return heading, translate(text, feature=context.product.name)
+
+
+def build_pool_full_page(context: PageRenderState) -> Page:
+    """Build the page that lists who is using the seats, with the queue position if waiting."""
+    heading, text = _describe_shortage(context)
     page = Page(
         state=context.state,
         heading=heading,

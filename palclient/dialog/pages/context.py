@@ -66,6 +66,8 @@ class PageRenderState(Value):
     suggested_servers: str | None
     error: PalError | None
     queue_position: Waiting | None
+    # Separate, because `Waiting` does not compare its cause, and a change must redraw the page.
+    wait_message_key: str = ""
     holders: tuple[SeatHolder, ...]
     lease_snapshot: LeaseSnapshot | None
     site_has_feature: bool | None

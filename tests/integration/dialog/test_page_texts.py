@@ -34,6 +34,22 @@ def test_reserved_seat_is_not_reported_as_in_use(open_dialog, server):
     assert "reserved for other users" in page.text
 
 
+@pytest.mark.long
+def test_queued_page_follows_cause(open_dialog, server):
+    server.write_license(F="permanent 3")
+    server.options_file.write_text("RESERVE 1 F USER eve\n")
+    server.start().checkout()
+    first, second = (server.checkout(user="eve").body["id"] for _ in range(2))
+    dialog = open_dialog(servers=server.servername, count=2, wait=None)
+    assert wait_for_page(dialog, PageKind.QUEUED).heading == "All licenses are in use"
+
+    server.checkin(first)
+    page = wait_for_page(dialog, PageKind.QUEUED, "Too few licenses")
+    assert page.heading == "No license is available to you right now"
+    server.checkin(second)
+    wait_for_page(dialog, PageKind.QUEUED, "reserved for other users")
+
+
 def test_denial_page_has_neutral_heading_and_defaults_to_retry(open_dialog, server):
     dialog = open_dialog("UNKNOWN", servers=server.start().servername)
     page = wait_for_page(dialog, PageKind.REFUSED)

@@ -54,6 +54,9 @@ def test_client_is_served_through_standby(triad, hosts):
         with client.checkout("F", timeout=0) as lease:
             with pytest.raises(SeatsTaken):
                 client.checkout("F")
+            with pytest.raises(SeatsTaken, match=r"Timed out waiting .* 1 of 1 seats"):
+                client.checkout("F", wait=0.1)
+            wait_until(lambda: not triad.pool()["queued"], "the wait is canceled")
             queued = pool.submit(client.checkout, "F", wait=TRIAD_TIMEOUT_S)
             wait_for_queue(triad)
             wait_for_renewal(client)
