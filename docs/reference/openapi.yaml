@@ -790,8 +790,8 @@ components:
               $ref: "#/components/schemas/Duration"
             denial:
               description: |
-                Why the checkout has no seats yet: the problem that it would get without `queue`,
-                less the node's fields. Clients ignore a malformed value or an unknown type.
+                Why the checkout has no seats yet, as a problem without the node's fields.
+                Clients ignore a malformed value or an unknown type.
               type: object
               required: [type]
               properties:
