@@ -130,6 +130,7 @@ def run(options: argparse.Namespace) -> int:
     from palclient.client.client import Client
     from palclient.runtime.process_exit import close_all
 
+    _warn_about_trailing_flags(options.argument_names)
     call_at_session_end(close_all)
     stop_on_loss = options.on_loss == "stop"
     with (
@@ -159,6 +160,18 @@ def run(options: argparse.Namespace) -> int:
             offline=options.offline,
         )
         return child.run()
+
+
+def _warn_about_trailing_flags(argument_names: list[str]) -> None:
+    """Warn about our flags after the program's name, which were probably meant for the program."""
+    flags = dict.fromkeys(argument_names[argument_names.index("command") + 1 :])
+    if flags:
+        with suppress(OSError):  # An unwritable log must not stop the job.
+            print_message(
+                f"warning: palclient uses {', '.join(flags)} instead of passing"
+                f" {'them' if len(flags) > 1 else 'it'} to the program. Put palclient's flags"
+                " first, then --, then the program and its flags."
+            )
 
 
 def _make_outage_listener(feature: str) -> Callable[[float], None]:
