@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import logging
 import time
 import uuid
 from collections.abc import Callable
@@ -22,8 +23,9 @@ from fakeserver.model.errors import FakeTriadError
 from fakeserver.runtime.authentication import create_peer_tls_context
 from fakeserver.runtime.clock import now_s
 from fakeserver.runtime.journal import Entry, read_entries, read_log_lines, read_report
-from palclient import logs
 from palserver.model.addresses import format_server_name
+
+log = logging.getLogger("fakeserver")
 
 REQUEST_TIMEOUT_S = 2.0  # Unless it is frozen, a node responds within a millisecond.
 POLL_INTERVAL_S = 0.005  # The default failover time is 0.4 s.
@@ -43,9 +45,8 @@ def resolve_timeout_s(timeout: float, node: FakeNode) -> float:
 
 
 @lru_cache(maxsize=64)  # Warn once per triad, rather than for each of its nodes.
-def _warn_about_unknown_feature(cluster: str, fault: str, feature: str, *features: str) -> None:
-    logs.warn_visibly(
-        (cluster, fault, feature),
+def _warn_about_unknown_feature(_cluster: str, fault: str, feature: str, *features: str) -> None:
+    log.warning(
         "%s(%r) has no effect, because the fake triad has no such feature. Its features are: %s.",
         fault,
         feature,

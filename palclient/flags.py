@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from palclient.secrecy import hide_secrets, register_safe_path
-from palclient.text.excerpt import escape_unprintable
 
 FILE_METAVARS = frozenset({"FILE", "FILE.csv", "JOURNAL", "PATH", "REPORT", "ZIP"})
 DIRECTORY_METAVARS = frozenset({"DIR"})
@@ -94,9 +93,10 @@ def _describe_value(argument: _ParsedArgument) -> str:
         return str(argument.value)
     # `hide_secrets` cannot recognize every key, or a password in a URL.
     may_be_secret = re.search("KEY|URL", str(argument.action.metavar)) or "://" in argument.text
-    if may_be_secret or not argument.text.strip():
+    is_readable = argument.text.strip() and argument.text.isprintable()
+    if may_be_secret or not is_readable:
         return "the earlier one"
-    return escape_unprintable(hide_secrets(argument.text))
+    return hide_secrets(argument.text)
 
 
 def _keeps_last_value(action: argparse.Action) -> bool:
