@@ -100,6 +100,8 @@ class CheckoutController:
             )
         if self._seat_service.queue_positions:
             self.queue_position = self._seat_service.queue_positions.pop()
+            if self.queue_position.reason:
+                self._log_new_cause(self.queue_position.reason, self.queue_position.detail)
 
     def start(self) -> None:
         """Show "Getting a license", and start a new attempt."""

@@ -69,3 +69,20 @@ def test_dialog_logs_each_cause_once(open_dialog, server, caplog, monkeypatch):
     server.start()
     wait_for_page(dialog, PageKind.REFUSED)
     assert dialog._checkout.error.message in caplog.messages[-1]
+
+
+@pytest.mark.long
+def test_queued_dialog_logs_changed_cause(open_dialog, server, caplog):
+    server.start().checkout()
+    dialog = open_dialog(servers=server.servername)
+    wait_for_page(dialog, PageKind.QUEUED, "number 1 of 1")
+    assert len(caplog.messages) == 1
+
+    event = Waiting(lease_id="a", position=1, of=1, reason="reserved", detail="It is reserved.")
+
+    def is_new_cause_logged():
+        dialog._checkout._seat_service.queue_positions.append(event)
+        dialog.advance()
+        return event.detail in caplog.text
+
+    wait_until(is_new_cause_logged, "the warning")

@@ -8,9 +8,17 @@ from tests.system.gui.programs import PYQT5
 pytestmark = pytest.mark.parametrize("toolkit", ["PySide6", "PyQt6", PYQT5], indirect=True)
 
 PROGRAM = """
-import gc, os, sys
+import gc, importlib, os, sys
 from concurrent.futures import ThreadPoolExecutor
-from BINDING.QtWidgets import QApplication, QWidget
+
+worker = ThreadPoolExecutor(1)
+threads = [lambda call: call(), lambda call: worker.submit(call).result()]
+on_gui_thread, elsewhere = threads if sys.argv[2] == "main" else reversed(threads)
+# PyQt6 hangs unless it is imported on the QApplication's thread.
+widgets = on_gui_thread(lambda: importlib.import_module("BINDING.QtWidgets"))
+application = on_gui_thread(lambda: widgets.QApplication([]))
+window = on_gui_thread(widgets.QWidget)
+
 from palclient import Product, qt
 from palclient.dialog import startup
 
@@ -18,11 +26,6 @@ startup.QUIET_S = 0  # Every checkout counts as slow.
 views = []
 view_class = qt.QtView
 qt.QtView = lambda *arguments: views.append(arguments) or view_class(*arguments)
-worker = ThreadPoolExecutor(1)
-threads = [lambda call: call(), lambda call: worker.submit(call).result()]
-on_gui_thread, elsewhere = threads if sys.argv[2] == "main" else reversed(threads)
-application = on_gui_thread(lambda: QApplication([]))
-window = on_gui_thread(QWidget)
 
 product = Product("Sketch", activate=lambda *_: "", renews=True)
 lease = elsewhere(lambda: qt.acquire(window, "F", servers=sys.argv[1], product=product))
