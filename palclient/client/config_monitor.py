@@ -26,6 +26,7 @@ from palclient.client.sessions.session import ClusterSession
 from palclient.core.checkout import MIN_POLL_INTERVAL_S, sleep
 from palclient.core.flow import FailureKind, Flow, FlowStep
 from palclient.core.lease_table import LeaseRecord
+from palclient.core.queue_policy import should_join_queue, should_leave_queue
 from palclient.core.redirect_policy import RedirectAction, RedirectTrigger, decide_redirect
 from palclient.errors import (
     PalError,
@@ -111,6 +112,12 @@ class ConfigMonitor:
             if not has_switched:
                 self.start(loader)
         return False
+
+    def on_call_queued(self) -> None:
+        """Poll soon, because leases that are queued at new servers may have to make way."""
+        for transfer in tuple(self._transfers.values()):
+            if transfer.is_contended:
+                self.start(get_lease_context(transfer.record).config_loader)
 
     def on_relayed_renewal(self) -> None:
         """Start checking for a corrected SERVERNAME. Called on the renewal thread."""
@@ -274,21 +281,47 @@ class ConfigMonitor:
             if target.granted_seat_of(record):
                 # The new addresses lead to the same cluster, so the lease keeps its seat.
                 get_lease_context(record).move_to_session(record, target.session)
-            elif request_key in errors and not record.joins_queue:
+            elif request_key in errors and not self._should_queue(record):
                 # Reuse the error of an identical request, to avoid flooding a full server.
                 get_lease_context(record).redirect_error = errors[request_key]
             elif record.reacquire:
-                error = yield from self._try_transfer(record, target.session)
+                error = yield from self._request_seats(record, target.session)
                 if error is None:
                     continue
-                errors[request_key] = error
-                if isinstance(error, SeatsTaken) and record.joins_queue:
+                if not self._is_contended(record):  # Otherwise, each lease needs its own position.
+                    errors[request_key] = error
+                if isinstance(error, SeatsTaken) and self._should_queue(record):
                     delay_s = max(MIN_POLL_INTERVAL_S, error.retry_after_s or inf)
                     retry_after_s = min(retry_after_s, delay_s)
                 # A denial affects only one feature, but an outage affects all remaining leases.
                 if _is_no_response(error):
                     break
         return retry_after_s
+
+    def _is_contended(self, record: LeaseRecord) -> bool:
+        transfer = self._transfers.get(record.id)
+        return transfer is not None and transfer.is_contended
+
+    def _should_queue(self, record: LeaseRecord) -> bool:
+        return record.joins_queue or self._is_contended(record)
+
+    def _request_seats(self, record: LeaseRecord, target: ClusterSession) -> Flow[PalError | None]:
+        """Run `_try_transfer`, joining or leaving the new servers' queue as `queue_policy` says."""
+        leases = self._session.leases
+        calls = leases.waiting_calls
+        if self._is_contended(record) and should_leave_queue(
+            record, calls, leases.count_claiming()
+        ):
+            self._close_transfer(record, get_lease_context(record).redirect_error)
+        error = yield from self._try_transfer(record, target)
+        if not isinstance(error, SeatsTaken) or self._should_queue(record):
+            return error
+        transfer = self._transfers[record.id]
+        denial = transfer.last_response
+        if denial and should_join_queue(record, denial, calls, leases.count_claiming()):
+            transfer.is_contended = True
+            return (yield from self._try_transfer(record, target))
+        return error
 
     def _try_transfer(self, record: LeaseRecord, target: ClusterSession) -> Flow[PalError | None]:
         """Try to move a lease to a seat on the ``target`` servers, and return the error, if any."""
@@ -299,7 +332,7 @@ class ConfigMonitor:
             is_needed = partial(self._session.leases.needs_seat, record)
             transfer = self._transfers[record.id] = SeatTransfer(record, target, is_needed)
         try:
-            should_queue = record.joins_queue and not record.is_valid(monotonic())
+            should_queue = self._should_queue(record) and not record.is_valid(monotonic())
             yield from transfer_seats(transfer, REQUEST_TIMEOUT_S, queue=should_queue)
         except PalError as error:
             if type(context.redirect_error) is not type(error):  # Do not log repeated failures.

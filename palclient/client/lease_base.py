@@ -31,6 +31,7 @@ from palclient.client.sessions.session import ClusterSession
 from palclient.client.sources.switching import LicenseSourceRefresher
 from palclient.config import ServerOverride
 from palclient.core.checkout import CheckoutTimeouts
+from palclient.core.claim_messages import format_loss_reason
 from palclient.core.flow import Flow
 from palclient.core.lease_record import RENEWABLE
 from palclient.core.lease_states import LeasePhase
@@ -201,7 +202,7 @@ class BaseLease:
             reason = "it was returned" if is_returned else describe_expiry(self.grant)
         cause = "" if is_returned else self._find_loss_cause()
         # If this process was suspended or blocked, say so instead of just reporting the expiry.
-        detail = STALLED_REASON if cause == "not-running" else reason
+        detail = STALLED_REASON if cause == "not-running" else format_loss_reason(reason)
         error = LeaseLost(
             f"{feature}: the seat is not held: {detail} (last confirmed {elapsed_s:.1f} s ago).",
             reason=reason,
@@ -209,6 +210,12 @@ class BaseLease:
             feature=feature,
             cause=cause,
         )
+        record = self._record
+        redirect_error = record.context and get_lease_context(record).redirect_error
+        denial = redirect_error if isinstance(redirect_error, CheckoutDenied) else record.error
+        if isinstance(denial, CheckoutDenied) and denial.reason == cause:
+            # Unlike the cause, the denial knows whether some seats are free.
+            error._message_key = denial._message_key  # noqa: SLF001 - the same package
         if not is_returned:
             self._add_advice(error, cause)
         raise error

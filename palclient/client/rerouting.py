@@ -29,6 +29,7 @@ from palclient.client.sessions.record_context import get_lease_context
 from palclient.client.sessions.seat_transfer import SeatTransfer
 from palclient.client.sessions.session import ClusterSession
 from palclient.core.checkout import MIN_POLL_INTERVAL_S, CheckoutTimeouts, checkout
+from palclient.core.claim_messages import make_claim_error
 from palclient.core.flow import Flow
 from palclient.core.lease_table import LeaseRecord
 from palclient.core.redirect_policy import RedirectAction, RedirectTrigger, decide_redirect
@@ -39,6 +40,7 @@ from palclient.errors import (
     ConfigError,
     PalError,
     ProtocolError,
+    SeatsTaken,
     TriadUnavailable,
 )
 from palclient.events import Waiting
@@ -261,9 +263,13 @@ def transfer_seats(transfer: SeatTransfer, timeout_s: float, *, queue: bool = Fa
     request = replace(transfer.request, queue=queue)
     limits = CheckoutTimeouts(timeout_s=timeout_s)
     context = target.create_request_context(get_lease_context(record).policy)
-    result = yield from checkout(
-        request, context, limits, transfer, now=monotonic(), on_waiting=report_queue_position
-    )
+    try:
+        result = yield from checkout(
+            request, context, limits, transfer, now=monotonic(), on_waiting=report_queue_position
+        )
+    except SeatsTaken:
+        assert transfer.last_response is not None
+        raise make_claim_error(request, transfer.last_response) from None
     if transfer.commit(result.grant, result.sent_at):
         # The new servers work, so send the client's future checkouts to them too.
         get_lease_context(record).config_loader.commit_route(old_route, target.route)

@@ -21,7 +21,8 @@ Module map:
     flows             flow (the contract with the runners), checkout, renewal, status_query,
                       usage_report, ttl_check, queue_outage
     leases            lease_table, lease_record, lease_states, lease_timing
-    policies          source_policy (license file, server, borrowed seat or trial), redirect_policy
+    policies          source_policy (license file, server, borrowed seat or trial), redirect_policy,
+                      queue_policy (when a lost lease queues)
     finding a master  dispatch (the fast path), server_selection (the search), address_search,
                       routing (their context and results), topology, retry, batch_size,
                       relay_probe, servername_check
@@ -29,5 +30,5 @@ Module map:
                       long_poll, relay, rollback, search_limits, failure_summary, attempt_log
     wire format       protocol, json_fields, borrowing, signatures, status_request, gateways
     stored formats    seat_files
-    errors            error_messages
+    errors            error_messages, claim_messages
 """

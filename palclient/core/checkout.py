@@ -44,12 +44,14 @@ class CheckoutProgress:
 
     ``may_hold_seats`` is True while a server may hold seats or a queue entry for the checkout. If
     the `checkout` flow fails or is interrupted in that state, the caller must check the ID in.
+    ``last_response`` is the last response that granted no seats, for callers that poll themselves.
     """
 
-    __slots__ = ("may_hold_seats",)
+    __slots__ = ("last_response", "may_hold_seats")
 
     def __init__(self) -> None:
         self.may_hold_seats = False
+        self.last_response: MasterResponse | None = None
 
 
 class CheckoutResult(Value):
@@ -169,6 +171,7 @@ def checkout(
             reply = result.reply
             if isinstance(reply, GrantReply) and not request.describe_mismatch(reply.grant):
                 return CheckoutResult(grant=reply.grant, sent_at=result.sent_at)
+            progress.last_response = result
             may_wait = result.now < queue_deadline
             if may_wait and should_queue and not master_responded and _is_pool_full(reply):
                 may_wait, now = yield from should_queue(queue_deadline)

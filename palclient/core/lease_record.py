@@ -50,7 +50,8 @@ class LeaseRecord:
         claim_pending: Whether a claim may have left seats or a queue entry on a server. If so,
             ``grant.id`` must be checked in when the lease is closed.
         is_stalled: Whether a lost lease expired because the process was not running.
-        joins_queue: Whether claims wait in the queue when all seats are taken.
+        joins_queue: Whether claims always queue, as after an idle timeout.
+        is_contended: Whether claims queue because others were queued; see `queue_policy`.
         context: Provides fallback sources; None if the lease can only use its servers.
     """
 
@@ -68,6 +69,7 @@ class LeaseRecord:
         "grant",
         "holder",
         "id",
+        "is_contended",
         "is_stalled",
         "joins_queue",
         "last_claim_at",
@@ -118,6 +120,7 @@ class LeaseRecord:
         self.busy_count = 0
         self.claim_pending = False
         self.joins_queue = False
+        self.is_contended = False
         self.is_stalled = False
         self.error = error
         self.context = context

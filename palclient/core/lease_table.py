@@ -20,6 +20,7 @@ from palclient.core.protocol import (
     RenewReply,
     format_id,
 )
+from palclient.core.queue_policy import WaitingCalls, should_join_queue, should_leave_queue
 from palclient.core.retry import JITTER, RandomSource
 from palclient.core.routing import MasterResponse
 from palclient.errors import PalError
@@ -95,6 +96,8 @@ class LeaseTable:
         emit: Callable[[Event], None],
         wake: Callable[[], None],
         fall_back_to_offline: Callable[[Sequence[LeaseRecord]], None] = lambda _: None,
+        *,
+        waiting_calls: WaitingCalls | None = None,
     ) -> None:
         """Create an empty table of license leases and unconfirmed check-ins.
 
@@ -105,12 +108,14 @@ class LeaseTable:
             wake: Resumes the background renewals, checkouts and check-ins. Must not block.
             fall_back_to_offline: Called without the lock, with leases that are about to be lost.
                 Switches each to a borrowed seat, node-locked license or trial, if there is one.
+            waiting_calls: The process's calls for which lost leases leave the queue.
         """
         self.lock = lock
         self.random = random
         self.emit = emit
         self.wake = wake
         self.fall_back_to_offline = fall_back_to_offline
+        self.waiting_calls = waiting_calls or WaitingCalls()
         # Server leases, by lease ID.
         self._records: dict[str, LeaseRecord] = {}
         # Maps checkout IDs to lease IDs, for the few leases where they differ.
@@ -459,7 +464,7 @@ class LeaseTable:
     def _mark_held(self, record: LeaseRecord, event: LeaseEvent) -> None:
         """Mark a lease as held, and reset the state left by an earlier loss or claim."""
         record.lost_reason = record.returned_id = record.denial = ""
-        record.claim_pending = record.joins_queue = False
+        record.claim_pending = record.joins_queue = record.is_contended = False
         record.transition(event)
 
     def _schedule_server_checkout(self, record: LeaseRecord, now: float) -> None:
@@ -775,18 +780,43 @@ class LeaseTable:
         A lease whose user is idle is skipped until the user is active again.
         """
         with self.lock:
-            records = [
-                record
-                for record in self._records.values()
-                if record.phase is LeasePhase.CLAIMING
-                or (record.phase is LeasePhase.LOST and _should_reclaim(record))
-            ]
+            records = self._list_claiming()
             offline_leases = self.list_offline_leases()
             records += [lease.record for lease in offline_leases if lease.record.reacquire]
             next_record = min(records, key=self._get_claim_time, default=None)
             if next_record is None:
                 return inf, None
             return self._get_claim_time(next_record), next_record
+
+    def _list_claiming(self) -> list[LeaseRecord]:
+        return [
+            record
+            for record in self._records.values()
+            if record.phase is LeasePhase.CLAIMING
+            or (record.phase is LeasePhase.LOST and _should_reclaim(record))
+        ]
+
+    def count_claiming(self) -> int:
+        """Return how many server leases keep requesting seats."""
+        with self.lock:
+            return sum(record.claim_at < inf for record in self._list_claiming())
+
+    def join_queue_if_contended(self, record: LeaseRecord, denial: MasterResponse) -> None:
+        """Make a lost lease queue immediately, if `should_join_queue` says so."""
+        with self.lock:
+            if should_join_queue(record, denial, self.waiting_calls, self.count_claiming()):
+                record.is_contended = True
+                record.claim_at = denial.now
+
+    def withdraw_obstructing_claims(self, now: float) -> None:
+        """Cancel the queue entries that `should_leave_queue` selects. The leases keep retrying."""
+        with self.lock:
+            records = [record for record in self._records.values() if record.is_contended]
+            claiming_count = self.count_claiming() if records else 0
+            for record in records:
+                if should_leave_queue(record, self.waiting_calls, claiming_count):
+                    record.is_contended = False
+                    self.withdraw_claim(record, now)
 
     def claim_now(self) -> None:
         """Make lost leases retry immediately, because the client has a new route to its servers."""

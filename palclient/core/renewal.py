@@ -16,8 +16,8 @@ from functools import partial
 from math import inf
 
 from palclient.core.checkout import MIN_POLL_INTERVAL_S, send_checkin, sleep
+from palclient.core.claim_messages import describe_queued_loss, make_claim_error
 from palclient.core.dispatch import send_to_master
-from palclient.core.error_messages import make_checkout_error
 from palclient.core.flow import Flow, FlowStep
 from palclient.core.lease_record import RENEWABLE
 from palclient.core.lease_states import LeasePhase
@@ -33,7 +33,6 @@ from palclient.core.protocol import (
 )
 from palclient.core.retry import RetryPolicy
 from palclient.core.routing import MasterResponse, MasterUnavailableResult, RequestRoutingContext
-from palclient.events import Waiting
 from palclient.values import replace
 
 # The timeout of one check-in attempt, and the minimum interval between attempts.
@@ -146,6 +145,7 @@ def claim_loop(leases: LeaseTable, context: RequestRoutingContext, *, now: float
     or whose node-locked license or borrowed seat is about to expire.
     """
     while True:
+        leases.withdraw_obstructing_claims(now)
         claim_at, record = leases.next_claim()
         if record is None or claim_at > now:
             event = yield FlowStep(wake_at=_as_wake_time(claim_at))  # Sleep until one is due.
@@ -177,7 +177,7 @@ def _reacquire_seats(
     Returns the time at which the request completed. The request is marked as pending for as long as
     a server may hold a seat or queue entry for it, so that closing the lease releases those too.
     """
-    request = replace(record.build_claim_request(), queue=record.joins_queue)
+    request = replace(record.build_claim_request(), queue=record.joins_queue or record.is_contended)
     # Keep the first attempt short, so that the application soon learns if its seat is lost.
     is_first_attempt = record.phase is LeasePhase.CLAIMING  # Not yet reported as lost.
     backoff_level = 0 if is_first_attempt else MAX_TIMEOUT_STEPS
@@ -211,7 +211,7 @@ def _handle_reacquire_failure(
     result: MasterResponse | MasterUnavailableResult,
 ) -> None:
     """Record why a checkout to reacquire a lease's seats failed, and release any unusable seat."""
-    error = make_checkout_error(request, result, master_responded=False)
+    error = make_claim_error(request, result)
     # Applications compare the reason strings below, so they must not change.
     record_failure = partial(leases.on_claim_failed, record, now=result.now, error=error)
     if isinstance(result, MasterUnavailableResult):
@@ -229,13 +229,17 @@ def _handle_reacquire_failure(
         return
     reply = result.reply
     if isinstance(reply, QueuedReply):
-        leases.emit(Waiting(lease_id=record.id, position=reply.position, of=reply.of))
-        reason = f"all seats are taken; it is at place {reply.position} of {reply.of} in the queue"
+        denial = reply.denial.name if reply.denial else "seats-taken"
         pause_s = max(MIN_POLL_INTERVAL_S, reply.poll_s)
-        record_failure(reason, is_final=False, denial="seats-taken", pause_s=pause_s)
+        record_failure(describe_queued_loss(reply), is_final=False, denial=denial, pause_s=pause_s)
+        if record.phase is LeasePhase.LOST:  # Otherwise, it has found another license.
+            leases.emit(reply.to_event(record.id))
     elif isinstance(reply, ErrorReply):
         was_checked_in = reply.name == "id-returned"  # Such a checkout ID can never be reused.
         record_failure(reply.description, is_final=was_checked_in, denial=reply.name)
+        # A request to queue is only denied if the queue is full, so do not repeat it immediately.
+        if reply.queued and not request.queue:
+            leases.join_queue_if_contended(record, result)
     else:
         record_failure("unexpected answer to a claim", is_final=False)
 

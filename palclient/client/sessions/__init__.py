@@ -8,6 +8,7 @@ A client reaches its sessions through the provider and then the pool.
     checkin.py         checks in one lease, or all of them on close
     seat_transfer.py   switches an active lease to new seats
     fallback_queue.py  finds offline licenses for expired leases, on another thread
+    waiting_calls.py   the queued calls of all clients, for which lost leases make way
     record_context.py  typed access to a lease record's context
     event_bus.py       delivers events, and wakes callers that wait on a lease
     listeners.py       the ``on_event`` callbacks

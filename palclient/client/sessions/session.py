@@ -17,6 +17,7 @@ from palclient.client.arguments import make_closed_error
 from palclient.client.connection.route import LicenseServerRoute, isolate_context, random_fraction
 from palclient.client.sessions.checkin import CHECKIN_TIMEOUT_S, CheckinQueue
 from palclient.client.sessions.fallback_queue import FallbackQueue
+from palclient.client.sessions.waiting_calls import get_waiting_calls
 from palclient.config import Config
 from palclient.core import checkout as flows
 from palclient.core.flow import Flow
@@ -76,7 +77,12 @@ class ClusterSession:
         self._counters = pool.counters
         self._fallback_queue = FallbackQueue()
         self.leases: LeaseTable = LeaseTable(
-            pool.lock, random_fraction, self._report, self._wake_renewals, self.fall_back_to_offline
+            pool.lock,
+            random_fraction,
+            self._report,
+            self._wake_renewals,
+            self.fall_back_to_offline,
+            waiting_calls=get_waiting_calls(),
         )
         self.context = RequestRoutingContext(
             tracker=route.tracker,
@@ -100,6 +106,7 @@ class ClusterSession:
             route, self.leases, self.context, self._report, pool.is_parent_alive
         )
         process_exit.register(self)
+        get_waiting_calls().add_session(self)
         pool.sessions.append(self)
 
     @property

@@ -15,6 +15,7 @@ from palclient.client.arguments import CheckoutArguments, make_closed_error, new
 from palclient.client.connection.config_loader import DEFAULT_LOAD_TIMEOUT_S, MIN_LOAD_TIMEOUT_S
 from palclient.client.rerouting import ReroutingCall
 from palclient.client.sessions.session import ClusterSession
+from palclient.client.sessions.waiting_calls import get_waiting_calls
 from palclient.core.checkout import CheckoutProgress, CheckoutResult, CheckoutTimeouts, checkout
 from palclient.core.flow import Flow
 from palclient.core.lease_record import LeaseRecord
@@ -252,6 +253,12 @@ class LicenseSourceSelector:
         ``progress`` records whether a master may have granted seats. ``on_waiting`` receives the
         queue position while the checkout is queued.
         """
+        waiting_calls = get_waiting_calls()
+
+        def on_queued(event: Waiting) -> None:
+            waiting_calls.mark_queued(self, request.feature)
+            on_waiting(event)
+
         context = call.session.create_request_context(
             self.lease_context.policy, call.on_no_response
         )
@@ -261,11 +268,14 @@ class LicenseSourceSelector:
             call.limits,
             progress,
             now=monotonic(),
-            on_waiting=on_waiting,
+            on_waiting=on_queued,
             should_queue=call.should_queue,
             outage_retry=self.outage_retry,
         )
-        return call.session.pool.counters.time_flow(flow)
+        try:
+            return (yield from call.session.pool.counters.time_flow(flow))
+        finally:
+            waiting_calls.queued_features.pop(self, None)
 
     def get_trial_fallback_error(self, source: LicenseSource) -> PalError | None:
         """Return the server error that caused a fallback to the trial. None for other sources."""

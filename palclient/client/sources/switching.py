@@ -250,6 +250,16 @@ class LicenseSourceRefresher(_ServerSeatSwitcher):
 
     def flow(self) -> Flow[None]:
         """Switch the lease to the first available source. Raises the same errors as a checkout."""
+        leases = self.lease_context.session.leases
+        refreshing_leases = leases.waiting_calls.refreshing_leases
+        try:
+            with leases.lock:  # The renewal thread may be replacing the lease's checkout ID.
+                refreshing_leases[self] = self.record.id
+            yield from self._refresh()
+        finally:
+            refreshing_leases.pop(self, None)
+
+    def _refresh(self) -> Flow[None]:
         record = self.record
         limits = yield from self._reload_config()
         is_busy = record.borrow_operation is not None

@@ -5,7 +5,7 @@ Only threads, sockets and clocks are replaced. Files, file locks and signatures 
 
 import importlib
 import pkgutil
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cache
 from math import inf
 from pathlib import Path
@@ -15,7 +15,7 @@ import palclient.client
 from palclient import directories, values
 from palclient.client import arguments, wall_clock
 from palclient.client.connection import config_loader, route
-from palclient.client.sessions import session
+from palclient.client.sessions import session, waiting_calls
 from palclient.client.sources.borrowed import files as borrowed_files
 from palclient.core.flow import FailureKind, HttpResponse, RequestFailure
 from palclient.core.lease_states import LeasePhase
@@ -68,6 +68,7 @@ class SimulatedProcess:
     is_killed: bool = False
     # Set by tests while the idle timeout is allowed to invalidate the lease.
     may_be_idle: bool = False
+    calls: object = field(default_factory=waiting_calls.WaitingCallRegistry)
 
 
 class SimulatedHttpRequest:
@@ -237,6 +238,7 @@ class ClientSimulation:
             blocking_runner.run: self.run_flow,
             directories.find_state_directory: lambda _: self.current_process.computer.state_dir,
             arguments.new_checkout_id: lambda: format_id(f"{rng.getrandbits(128):032x}"),
+            waiting_calls.get_waiting_calls: lambda: self.current_process.calls,
             route.random_fraction: rng.random,
             # Simulated threads share one stack, so their calls would look reentrant.
             reentry.is_reentrant: lambda: False,
@@ -433,6 +435,8 @@ class ClientSimulation:
             reply = encode_outcome(
                 node, node.reject_if_unauthorized(call, headers) or await node.handle_call(call)
             )
+            if node.guard.signer is None:
+                return reply
             return node.guard.signer.sign(
                 (request.method, request.target, request.body), headers, reply
             )
