@@ -216,6 +216,10 @@ class BaseLease:
         if isinstance(denial, CheckoutDenied) and denial.reason == cause:
             # Unlike the cause, the denial knows whether some seats are free.
             error._message_key = denial._message_key  # noqa: SLF001 - the same package
+        denial = self._get_redirect_denial() or self._record.error
+        if cause == "seats-taken" and isinstance(denial, CheckoutDenied):
+            # Some seats may be free, although too few for this lease.
+            error._message_key = denial._message_key  # noqa: SLF001 - the same package
         if not is_returned:
             self._add_advice(error, cause)
         raise error
@@ -249,14 +253,17 @@ class BaseLease:
         if self.is_local:
             return self._find_cause_after_license_expiry()
         # A denial from newly configured servers takes precedence over earlier causes.
-        redirect_error = record.context and get_lease_context(record).redirect_error
-        if isinstance(redirect_error, CheckoutDenied):
+        if redirect_error := self._get_redirect_denial():
             return redirect_error.reason
         if self._session.leases.is_stalled(record.id):
             return "not-running"  # This process was suspended or blocked, and missed renewals.
         if record.denial:  # The server's reason code.
             return record.denial
         return "loan-ended" if self.is_borrowed else ""
+
+    def _get_redirect_denial(self) -> CheckoutDenied | None:
+        error = self._record.context and get_lease_context(self._record).redirect_error
+        return error if isinstance(error, CheckoutDenied) else None
 
     def _find_cause_after_license_expiry(self) -> str:
         """Return the ``LeaseLost.cause`` code after a node-locked license or trial has expired.

@@ -236,6 +236,13 @@ RELEASED_IDS = {
     ),
     "The server did not accept this key.": ("The server has not accepted this key."),
     (
+        "The server was saved, but it has no license available for you right now. The program will"
+        " keep using its current license."
+    ): (
+        "The server was saved, but all its licenses are in use. The program will keep using its"
+        " current license."
+    ),
+    (
         "The server was saved, but all its licenses are in use. The program will keep using its "
         "current license."
     ): (

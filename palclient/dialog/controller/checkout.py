@@ -347,8 +347,8 @@ class CheckoutController:
         if entered_servers is not None and is_pool_full and self._observer.machine_info.can_save:
             if save_error is None:
                 notice = translate(
-                    "The server was saved, but all its licenses are in use. The program will keep"
-                    " using its current license."
+                    "The server was saved, but it has no license available for you right now. The"
+                    " program will keep using its current license."
                 )
                 self._navigator.show_notice(notice)
             else:

@@ -692,7 +692,7 @@ def test_entered_server_with_full_pool_is_saved_and_trial_continues(
     wait_for_page(dialog, PageKind.LEASE, "Action.BUY")
 
     enter_server(dialog, server.servername)
-    assert_no_purchase_prompt(wait_for_page(dialog, PageKind.LEASE, "all its licenses are in use"))
+    assert_no_purchase_prompt(wait_for_page(dialog, PageKind.LEASE, "has no license available"))
     assert_no_purchase_prompt(wait_for_page(dialog, PageKind.LEASE, "from your license server"))
     assert lease.valid is True
     assert lease.is_trial is True
