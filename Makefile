@@ -205,7 +205,7 @@ docs:
 	@$(DOCS)/bin/python -m tools.check_site build/site
 	@echo 'The site is ready: build/site/index.html'
 
-# Options: PARTS='startup warm' ROUNDS=20. startup and baseline-warm compare with BASELINE=e823b24c.
+# Options: PARTS='startup warm' ROUNDS=20. startup and baseline-warm compare with BASELINE=0d6bccc1.
 # The client is measured in $(VENV)-plain, which has none of the optional packages.
 bench: $(READY) $(BASELINE:%=build/baseline-%/.venv/.ready)
 	@$(MAKE) -s --no-print-directory VENV=$(VENV)-plain REQUIREMENTS=requirements/demo.txt venv

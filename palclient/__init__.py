@@ -10,7 +10,7 @@ Public names are imported lazily, on first use.
 
 import sys
 
-__version__ = "0.11.0"
+__version__ = "0.12.0"
 
 # Type checkers and freezers such as PyInstaller read these imports, which never run. The value is
 # not a constant, because a compiler such as Nuitka would then drop the block.

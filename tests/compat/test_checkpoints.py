@@ -9,10 +9,10 @@ import pytest
 from palserver.triad.etcd.client import EtcdClient
 from palserver.triad.etcd.member_config import build_members
 from palserver.triad.managed_etcd.divergence_monitor import DivergenceMonitor
-from tests.support.releases import CHECKPOINT_RELEASES, STORED_FIXTURES_DIR
+from tests.support.releases import CHECKPOINT_RELEASES, STORED_FIXTURES_DIR, with_stored_files
 
 
-@pytest.fixture(params=CHECKPOINT_RELEASES)
+@pytest.fixture(params=with_stored_files(CHECKPOINT_RELEASES))
 def fixture_dir(request):
     """The files that an earlier release's triad wrote."""
     return STORED_FIXTURES_DIR / request.param / "keyed"

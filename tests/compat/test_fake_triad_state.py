@@ -15,7 +15,7 @@ from fakeserver import FakeTriad
 from fakeserver.runtime.state_lines import FORMAT, InvalidStateError, decode_line, encode_line
 from fakeserver.runtime.storage import NodeStorage, read_cluster_id
 from palclient import Client, SeatsTaken
-from tests.support.releases import RELEASES, STORED_FIXTURES_DIR
+from tests.support.releases import RELEASES, STORED_FIXTURES_DIR, with_stored_files
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ def change_header(path, **fields):
     path.write_bytes(b"".join([encode_line(decode_line(header) | fields), *rest]))
 
 
-@pytest.mark.parametrize("commit", RELEASES)
+@pytest.mark.parametrize("commit", with_stored_files(RELEASES))
 def test_fake_triad_restores_released_seats_term_and_seq(commit, tmp_path):
     """The current fake triad starts from a state directory that an earlier release wrote.
 

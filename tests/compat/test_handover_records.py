@@ -13,10 +13,15 @@ import pytest
 from palserver.triad.election.handover import HandoverPolicy, handover_warnings
 from palserver.triad.election.roster import ClusterState, PublishedServerInfo
 from palserver.triad.replication.lineage import SeatTableLineage, WriteId
-from tests.support.releases import HANDOVER_RELEASES, RELAY_RELEASES, STORED_FIXTURES_DIR
+from tests.support.releases import (
+    HANDOVER_RELEASES,
+    RELAY_RELEASES,
+    STORED_FIXTURES_DIR,
+    with_stored_files,
+)
 
 
-@pytest.fixture(params=HANDOVER_RELEASES)
+@pytest.fixture(params=with_stored_files(HANDOVER_RELEASES))
 def fixture_dir(request):
     """The records of a primary that stepped aside, and of the secondary that reported a client."""
     return STORED_FIXTURES_DIR / request.param / "handover"
@@ -59,7 +64,7 @@ def test_standby_warns_that_released_master_stepped_aside(fixture_dir):
     assert warning.startswith(f"{primary.name} stepped aside")
 
 
-@pytest.mark.parametrize("fixture_dir", RELAY_RELEASES, indirect=True)
+@pytest.mark.parametrize("fixture_dir", with_stored_files(RELAY_RELEASES), indirect=True)
 def test_warning_gives_released_masters_time_of_return(fixture_dir):
     path = fixture_dir / "stepped-aside.json"
     returns_at = datetime.fromtimestamp(json.loads(path.read_text())["earliest_return_s"], UTC)

@@ -17,7 +17,14 @@ from tests.support.etcd.keyed_triad import PUBLISHER_KEY, KeyAuthenticatedTriad
 from tests.support.etcd.managed_triad import wait_until_healthy
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, assert_grants_preserved
 from tests.support.processes.released_servers import install_version, run_installed_palserver
-from tests.support.releases import CURRENT_SOURCE, KEY_RELEASES, STORED_FIXTURES_DIR, release_source
+from tests.support.releases import (
+    CURRENT_SOURCE,
+    KEY_RELEASES,
+    STORED_FIXTURES_DIR,
+    for_live_triads,
+    release_source,
+    with_stored_files,
+)
 from tests.support.systems import needs_linux
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
@@ -26,7 +33,7 @@ HOSTNAMES = ("lic1", "lic2", "lic3")
 needs_addresses = needs_linux("several loopback addresses")
 
 
-@pytest.fixture(params=KEY_RELEASES)
+@pytest.fixture(params=with_stored_files(KEY_RELEASES))
 def fixture_dir(request):
     """The files of an earlier release's triad, with a subdirectory for each server."""
     return STORED_FIXTURES_DIR / request.param / "keyed"
@@ -56,7 +63,25 @@ def can_query_etcd(triad, node, cert_dir):
     return response.is_success
 
 
+def use_released_unit(fixture_dir, node):
+    """Start a server with the command of a release's systemd unit from now on."""
+    unit = (fixture_dir / "lic3/palserver.service").read_text()
+    unit = unit.replace("/FOLDER", str(node.directory)).replace(" ETCD", f" {ETCD}")
+    node.command = unit_command(unit, "ExecStart")
+
+
 @needs_addresses
+def test_released_unit_starts_member_that_accepts_released_certificate(fixture_dir, triad):
+    primary, _, tertiary = triad.nodes
+    use_released_unit(fixture_dir, tertiary)
+    triad.start(primary, tertiary)
+    assert can_query_etcd(triad, tertiary, fixture_dir / "lic3")
+
+
+@needs_addresses
+@pytest.mark.parametrize(
+    "fixture_dir", for_live_triads(with_stored_files(KEY_RELEASES)), indirect=True
+)
 def test_old_and_new_etcd_members_accept_each_others_certificates(fixture_dir, triad):
     """A triad can be upgraded one server at a time, without losing a seat.
 
@@ -66,18 +91,13 @@ def test_old_and_new_etcd_members_accept_each_others_certificates(fixture_dir, t
     old, _, new = triad.nodes
     old.environment["PYTHONPATH"] = str(release_source(fixture_dir.parent.name).directory)
     old.environment["PYTHONSAFEPATH"] = "1"
-    # Fill in the stored unit's placeholders for the directory and the etcd program.
-    unit = (
-        (fixture_dir / "lic3/palserver.service").read_text().replace("/FOLDER", str(new.directory))
-    )
-    new.command = unit_command(unit.replace(" ETCD", f" {ETCD}"), "ExecStart")
+    use_released_unit(fixture_dir, new)
     triad.start(old, new)
     assert old.status()["software"] != new.status()["software"]
     grant = triad.checkout().body
-    # Each member accepts the other's certificate. The new one also accepts the stored certificate.
+    # Each member accepts the other's certificate.
     assert can_query_etcd(triad, old, new.state_dir / "etcd")
     assert can_query_etcd(triad, new, old.state_dir / "etcd")
-    assert can_query_etcd(triad, new, fixture_dir / "lic3")
 
     # Upgrade the old server and start all three. Without triad.db, only etcd has the seat.
     for node in (old, new):

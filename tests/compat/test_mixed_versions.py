@@ -19,6 +19,7 @@ from tests.support.releases import (
     CURRENT_SOURCE,
     RELEASES,
     SERVER_RELEASES,
+    for_live_triads,
     home_environment,
     release_source,
 )
@@ -48,7 +49,10 @@ def running_program(source, directory, program, *arguments):
 @pytest.mark.parametrize("old_side", ["client", "servers"])
 @pytest.mark.parametrize(
     "commit,settings",
-    [("87c3004", {}), *((commit, {"signed": True, "tls": True}) for commit in RELEASES[1:])],
+    [
+        ("87c3004", {}),
+        *((commit, {"signed": True, "tls": True}) for commit in for_live_triads(RELEASES[1:])),
+    ],
 )
 def test_client_and_fake_triad_of_different_versions_interoperate(
     commit, settings, old_side, tmp_path

@@ -15,13 +15,15 @@ from palserver.config.split_brain import status_probe
 from palserver.config.split_brain.startup_gate import RESTART_GRACE_S
 from palserver.triad.election.roster import PublishedServerInfo
 from tests.simulation.etcd_triad.triad_control import advance, running_triad, start_server
-from tests.support.releases import PREVIOUS_SERVER_RELEASES, STORED_FIXTURES_DIR
+from tests.support.releases import PREVIOUS_SERVER_RELEASES, STORED_FIXTURES_DIR, with_stored_files
 from tests.support.simulated.server import SimulatedServer
 
-since_0_7_0 = pytest.mark.parametrize("fixture_dir", PREVIOUS_SERVER_RELEASES[1:], indirect=True)
+since_0_7_0 = pytest.mark.parametrize(
+    "fixture_dir", with_stored_files(PREVIOUS_SERVER_RELEASES[1:]), indirect=True
+)
 
 
-@pytest.fixture(params=PREVIOUS_SERVER_RELEASES)
+@pytest.fixture(params=with_stored_files(PREVIOUS_SERVER_RELEASES))
 def fixture_dir(request):
     """The files that an earlier release wrote with ``programs/store_previous_servers.py``."""
     return STORED_FIXTURES_DIR / request.param / "former"

@@ -20,14 +20,16 @@ from tests.support.releases import (
     CURRENT_SOURCE,
     RELAY_RELEASES,
     STORED_FIXTURES_DIR,
+    for_live_triads,
     read_relay_batches,
     release_source,
+    with_stored_files,
 )
 from tests.support.simulated.configured_server import settings_from_flags, write_settings
 from tests.support.systems import needs_linux
 
 
-@pytest.fixture(params=RELAY_RELEASES)
+@pytest.fixture(params=with_stored_files(RELAY_RELEASES))
 def fixture_dir(request):
     """The files of a triad whose secondary relays to the primary."""
     return STORED_FIXTURES_DIR / request.param / "relay"
@@ -86,7 +88,7 @@ def test_released_service_keeps_its_switches(fixture_dir, name, tmp_path):
 @pytest.mark.real
 @pytest.mark.slow
 @pytest.mark.timeout(400)
-@pytest.mark.parametrize("commit", RELAY_RELEASES)
+@pytest.mark.parametrize("commit", for_live_triads(RELAY_RELEASES, oldest=0))
 @pytest.mark.parametrize("is_master_released", [True, False])
 def test_standby_relays_between_client_and_master_of_other_version(
     commit, is_master_released, tmp_path

@@ -34,13 +34,14 @@ from tests.support.releases import (
     SERVER_RELEASES,
     STORED_FIXTURES_DIR,
     release_source,
+    with_stored_files,
 )
 from tests.support.systems import needs_linux
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
 
 
-@pytest.fixture(params=SERVER_RELEASES)
+@pytest.fixture(params=with_stored_files(SERVER_RELEASES))
 def fixture_dir(request):
     """The files that an earlier release's palserver wrote."""
     return STORED_FIXTURES_DIR / request.param / "server"
@@ -77,7 +78,9 @@ def test_single_server_restores_released_seats_queue_and_history(fixture_dir, tm
         assert [row["denials"] for row in users if row["user"] == "eve"] == [1]
 
 
-since_0_3_0 = pytest.mark.parametrize("fixture_dir", DESKTOP_RELEASES, indirect=True)
+since_0_3_0 = pytest.mark.parametrize(
+    "fixture_dir", with_stored_files(DESKTOP_RELEASES), indirect=True
+)
 
 
 def restore_state_dir(fixture_dir, server):

@@ -11,7 +11,12 @@ from examples import shop as example
 from palclient.licenses.file.reader import read_license_file
 from tests.support.processes.servers import DAY_S
 from tests.support.publisher_clock import freeze_issuing_clock
-from tests.support.releases import KEY_RELEASES, STORED_FIXTURES_DIR, release_examples_dir
+from tests.support.releases import (
+    KEY_RELEASES,
+    STORED_FIXTURES_DIR,
+    release_examples_dir,
+    with_stored_files,
+)
 
 COMPUTER_A, COMPUTER_B, COMPUTER_C = (f"{number:012X}" for number in (0xA1, 0xB2, 0xC3))
 
@@ -85,7 +90,7 @@ def test_subscription_from_0_5_0_survives_upgrade_and_covers_all_versions(local_
     )
 
 
-@pytest.mark.parametrize("commit", KEY_RELEASES)
+@pytest.mark.parametrize("commit", with_stored_files(KEY_RELEASES))
 def test_stored_shop_database_survives_upgrade_and_downgrade(
     commit, local_license, tmp_path, monkeypatch
 ):

@@ -13,7 +13,13 @@ from palclient.cli import main
 from palclient.platforms import registry
 from tests.compat.internals import patch_borrower_identity, set_clock
 from tests.support.ports import closed_port
-from tests.support.releases import RELEASES, STORED_FIXTURES_DIR, home_environment, release_source
+from tests.support.releases import (
+    RELEASES,
+    STORED_FIXTURES_DIR,
+    home_environment,
+    release_source,
+    with_stored_files,
+)
 from tests.support.stubs.registry import FakeRegistry
 
 ORIGINAL_INI = b"[License]\r\nSERVERNAME=1@old\r\n"
@@ -26,7 +32,7 @@ def _use_temporary_home_and_cwd(tmp_path, monkeypatch):
         monkeypatch.setenv(name, value)
 
 
-@pytest.fixture(params=RELEASES)
+@pytest.fixture(params=with_stored_files(RELEASES))
 def released_files(request, tmp_path):
     """Copy a release's files to the working directory, filling in the FOLDER placeholder."""
     escaped_path = json.dumps(str(tmp_path))[1:-1].encode()
@@ -45,7 +51,7 @@ def test_released_redirect_journal_can_be_undone(append_second_run):
 
 
 @pytest.mark.usefixtures("released_files")
-@pytest.mark.parametrize("released_files", RELEASES[2:], indirect=True)
+@pytest.mark.parametrize("released_files", with_stored_files(RELEASES[2:]), indirect=True)
 def test_undo_of_released_journal_restores_registry_value_and_file(monkeypatch):
     """An earlier release's journal records a redirect from 1@old to 1@new, which is undone."""
     key = r"HKLM\SOFTWARE\FLEXlm License Manager"
@@ -86,7 +92,7 @@ def test_redirect_reads_file_list_from_released_report(report, option, paths, ca
 
 
 @pytest.mark.usefixtures("released_files")
-@pytest.mark.parametrize("released_files", RELEASES[7:], indirect=True)
+@pytest.mark.parametrize("released_files", with_stored_files(RELEASES[7:]), indirect=True)
 @pytest.mark.parametrize("report", ["search.csv", "search.json"])
 def test_retry_from_released_report_distinguishes_named_and_searched_files(report, capsys):
     """A retry honors how an earlier release found each failed file: by name or by a search.
@@ -130,7 +136,7 @@ def test_current_version_signs_with_released_key_and_release_verifies_license(co
     run_release("license lint new.dat --key key.pem")
 
 
-@pytest.fixture(params=RELEASES[1:])
+@pytest.fixture(params=with_stored_files(RELEASES[1:]))
 def fixture_dir(request):
     """The stored files of a release that supports borrowing."""
     return STORED_FIXTURES_DIR / request.param

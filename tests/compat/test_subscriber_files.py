@@ -25,6 +25,7 @@ from tests.support.releases import (
     STORED_FIXTURES_DIR,
     home_environment,
     release_source,
+    with_stored_files,
 )
 from tests.support.systems import needs_linux
 
@@ -97,7 +98,7 @@ class SimulatedSubscriber:
                 return lease.license_expires
 
 
-@pytest.fixture(params=KEY_RELEASES)
+@pytest.fixture(params=with_stored_files(KEY_RELEASES))
 def subscriber(request, tmp_path, monkeypatch):
     """Run the test as the owner of a release's license keys, in a copy of the stored files."""
     monkeypatch.chdir(
@@ -151,7 +152,9 @@ def test_renewal_by_release_counts_toward_daily_shop_call_limit(subscriber):
         assert len(subscriber.shop_calls) == expected_calls
 
 
-since_0_6_0 = pytest.mark.parametrize("subscriber", KEY_RELEASES[1:], indirect=True)
+since_0_6_0 = pytest.mark.parametrize(
+    "subscriber", with_stored_files(KEY_RELEASES[1:]), indirect=True
+)
 
 
 @since_0_6_0

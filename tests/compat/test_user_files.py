@@ -26,12 +26,15 @@ from tests.support.releases import (
     STORED_FIXTURES_DIR,
     home_environment,
     release_source,
+    with_stored_files,
 )
 
-since_0_4_0 = pytest.mark.parametrize("metadata", SETTINGS_FILE_RELEASES, indirect=True)
+since_0_4_0 = pytest.mark.parametrize(
+    "metadata", with_stored_files(SETTINGS_FILE_RELEASES), indirect=True
+)
 
 
-@pytest.fixture(params=DESKTOP_RELEASES)
+@pytest.fixture(params=with_stored_files(DESKTOP_RELEASES))
 def metadata(request, tmp_path, monkeypatch):
     """Run the test as the owner of a release's user files, and return the fixtures' metadata."""
     monkeypatch.chdir(
@@ -151,7 +154,7 @@ def test_released_saved_server_merges_user_and_site_settings(monkeypatch):
 
 
 @pytest.mark.usefixtures("metadata")
-@pytest.mark.parametrize("metadata", HANDOVER_RELEASES, indirect=True)
+@pytest.mark.parametrize("metadata", with_stored_files(HANDOVER_RELEASES), indirect=True)
 def test_released_saved_server_keeps_own_ca_file_and_proxy(monkeypatch):
     """The site file sets both too, but only its access key applies."""
     for name in ("XDG_CONFIG_DIRS", "WIN_PD_OVERRIDE_COMMON_APPDATA"):
@@ -179,7 +182,7 @@ def test_server_saved_by_release_is_found_and_updated_in_same_file():
 
 
 @pytest.mark.usefixtures("metadata")
-@pytest.mark.parametrize("metadata", DESKTOP_RELEASES[4:], indirect=True)
+@pytest.mark.parametrize("metadata", with_stored_files(DESKTOP_RELEASES[4:]), indirect=True)
 def test_released_backup_of_damaged_ini_is_neither_read_nor_overwritten():
     """Saving over a damaged INI file makes a second backup, and keeps an earlier release's.
 
@@ -194,7 +197,7 @@ def test_released_backup_of_damaged_ini_is_neither_read_nor_overwritten():
     assert copies == {".damaged": bytes(32), ".damaged1": bytes(7)}
 
 
-@pytest.mark.parametrize("commit", DESKTOP_RELEASES)
+@pytest.mark.parametrize("commit", with_stored_files(DESKTOP_RELEASES))
 def test_license_can_be_issued_from_released_request_file(commit):
     path = STORED_FIXTURES_DIR / commit / "server" / "request.json"
     request = json.loads(path.read_text())

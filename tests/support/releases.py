@@ -32,6 +32,7 @@ RELEASES = (
     "55a01205",
     "e4a3cadc",
     "e823b24c",
+    "0d6bccc1",
 )
 """Oldest first. The first two both report version 0.1.0, so all are named by commit."""
 
@@ -61,12 +62,27 @@ RELAY_RELEASES = RELEASES[10:]
 
 LAST_RELEASE_WITHOUT_RELAY = RELEASES[9]
 
+RELEASES_WITHOUT_NEW_FORMAT = ("0d6bccc1",)
+
 COMPARED_RELEASES = (*RELEASES[:4], LAST_RELEASE_WITHOUT_RELAY, RELEASES[-1])
 """Releases whose output is compared with the current source's, which is slow.
 
 The latest release produces every output of the releases since 0.4.0, so it covers those too. The
 last one without relaying shows that a triad can still be downgraded to it.
 """
+
+
+def with_stored_files(releases):
+    """Omit the releases that added no format, whose files are those of the previous release."""
+    return [commit for commit in releases if commit not in RELEASES_WITHOUT_NEW_FORMAT]
+
+
+def for_live_triads(releases, *, oldest=1):
+    """Return the first ``oldest`` releases and the latest, so that a new one adds no run to CI.
+
+    The release checklist sets ALL_RELEASES=1 to include the others.
+    """
+    return releases if os.environ.get("ALL_RELEASES") else (*releases[:oldest], releases[-1])
 
 
 @dataclass(frozen=True)

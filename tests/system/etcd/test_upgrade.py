@@ -19,6 +19,7 @@ from tests.support.releases import (
     CURRENT_SOURCE,
     LAST_RELEASE_WITHOUT_RELAY,
     SERVER_RELEASES,
+    for_live_triads,
     release_source,
 )
 from tests.support.systems import needs_linux
@@ -87,7 +88,7 @@ class RollingUpgrade:
         self.triad.start(node)
 
 
-@pytest.mark.parametrize("commit", SERVER_RELEASES)
+@pytest.mark.parametrize("commit", for_live_triads(SERVER_RELEASES))
 def test_rolling_upgrade_keeps_held_and_borrowed_seats(commit, tmp_path):
     """No seat may be lost while the master role alternates between an old release and this one."""
     old_release = release_source(commit)

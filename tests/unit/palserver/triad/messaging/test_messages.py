@@ -11,7 +11,7 @@ from palserver.triad.messaging.messages import (
     prove_access_key,
     split_batch,
 )
-from tests.support.releases import RELAY_RELEASES, read_relay_batches
+from tests.support.releases import RELAY_RELEASES, read_relay_batches, with_stored_files
 
 
 def test_default_fields_are_omitted_and_unknown_ones_ignored():
@@ -28,7 +28,7 @@ def test_access_key_proof_is_stable_across_releases():
     assert prove_access_key(b"key", "1") == "6da91fb91517be1f5cdcf3af91d7d40c"
 
 
-@pytest.fixture(params=RELAY_RELEASES)
+@pytest.fixture(params=with_stored_files(RELAY_RELEASES))
 def released_batches(request):
     return read_relay_batches(request.param)
 
