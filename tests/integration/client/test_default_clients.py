@@ -11,6 +11,7 @@ import palclient
 from fakeserver import FakeTriad
 from palclient.client import default_clients, shared_lease
 from palclient.client.sessions.pool import MAX_IDLE_SESSIONS
+from palclient.licenses.file.signing import new_key
 from palclient.runtime import event_dispatch
 from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment, wait_until
 
@@ -54,6 +55,13 @@ def test_ini_files_with_same_servers_share_session_and_renewal_thread(ini_files)
     for lease in leases:
         assert lease.valid
         lease.checkin()
+
+
+def test_checkout_with_publisher_keys_does_not_reuse_client_without_keys(triad):
+    keys = [new_key().public.hex()]
+    palclient.checkout("F", servers=triad.servername).checkin()
+    with pytest.raises(palclient.PalError, match="not signed"):
+        palclient.checkout("F", servers=triad.servername, publisher_keys=keys, timeout=0)
 
 
 def test_seat_caches_are_bounded_but_keep_seat_in_use(ini_files):

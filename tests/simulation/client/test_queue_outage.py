@@ -175,6 +175,31 @@ def test_redirected_job_with_borrowed_seat_outlasts_outage_of_new_server(
     assert {event.position for event in scenario.events_of(Waiting)} == {1}
 
 
+def test_redirected_job_leaves_new_queue_when_it_takes_borrowed_seat(
+    scenario, holder, run_job, monkeypatch
+):
+    def redirect_to_full_server():
+        scenario.admin.redirect_to_new_server(ONE_SEAT).checkout("other")
+        # The server is back before the queue entry would expire.
+        schedule_outage(scenario, 10, 35)
+
+    def run_command(_):
+        scenario.simulation.advance(restarted_at + 4 - scenario.simulation.now)
+        counts.append(count_seats_and_queue(scenario.admin.server))
+        return 0
+
+    counts = []
+    monkeypatch.setattr(ChildProcess, "run", run_command)
+    holder.borrow(for_s=3600)
+    schedule_outage(scenario, 5)
+    scenario.call_later(8, redirect_to_full_server)
+    restarted_at = scenario.simulation.now + 8 + 35
+    schedule_checkin(scenario, holder, 20)
+
+    assert run_job().code == 0
+    assert counts == [(1, 0)]
+
+
 @pytest.mark.usefixtures("holder")
 def test_timeout_limits_outage_in_library(scenario):
     schedule_outage(scenario, 5, 25)

@@ -361,6 +361,25 @@ def test_master_ignores_checkout_if_its_license_has_just_changed(triad):
     assert triad.primary.node.seats_in_use(FEATURE) == 0
 
 
+def test_grant_is_checked_in_if_license_of_standby_has_just_changed(triad):
+    """The standby discards the grant, which it can no longer sign, but must report the relay."""
+    client = triad.add_holder(["tertiary"])
+    store = triad.tertiary.node.store
+    on_response = store.relay_channel.on_response
+    statuses = []
+
+    def change_license_and_respond(response, size_bytes):
+        statuses.append(response.status)
+        store.local = replace(store.local, signing_license="edited")
+        on_response(response, size_bytes)
+
+    store.relay_channel.on_response = change_license_and_respond
+    assert triad.checkout(client, timeout_s=0) is not None
+    triad.advance(3)
+    assert statuses[0] == 201
+    assert triad.primary.node.seats_in_use(FEATURE) == 1
+
+
 # --- stability ---
 
 
