@@ -19,15 +19,15 @@ $(shell test ! -e $(READY) || $(BIN)/python -c '' 2>/dev/null || rm -rf $(VENV))
 .DEFAULT_GOAL := help
 .PHONY: help venv venv-demo demo test test-short test-long test-unit test-compat etcd test-triad
 .PHONY: desktop-tools test-gui test-browser test-python-latest coverage lint lint-style lint-types
-.PHONY: format docs bench clean
+.PHONY: lint-types-native lint-types-windows format docs bench clean
 
 define HELP
 Usage: make TARGET      Each target installs what it needs. Times are for two cores.
 
   demo                start three servers, kill the master, and check that the seat is kept (10 s)
-  test                run the linters and the main test suite (4 to 5 min)
+  test                run the linters and the main test suite (3 min)
   test-unit           run only the unit tests and the license key simulations (1 min)
-  test-long           run the long simulations and property tests (7 min)
+  test-long           run the tests that are too long for `make test` (10 min)
   test-compat         test compatibility with earlier releases and their files (5 min)
   test-triad          test three real servers on etcd (15 min)
   test-gui            test the Tk and Qt dialogs on a virtual screen
@@ -71,7 +71,8 @@ $(READY): $(REQUIREMENTS) pyproject.toml
 	@echo "Installing $(REQUIREMENTS) into $(VENV), with $$($(RUN_PYTHON) -V 2>&1)."
 	@# uv creates environments without pip.
 	@$(BIN)/python -c 'import pip' 2>/dev/null || $(RUN_PYTHON) -m venv --clear $(VENV)
-	@$(BIN)/python -m $(PIP_INSTALL) --require-hashes -r $(REQUIREMENTS)
+	@$(BIN)/python -m $(PIP_INSTALL) --require-hashes --no-compile -r requirements/pip.txt
+	@$(BIN)/python -m $(PIP_INSTALL) --require-hashes $(INSTALL_FLAGS) -r $(REQUIREMENTS)
 	@$(BIN)/python -m $(PIP_INSTALL) --no-deps --no-build-isolation --editable .
 	@touch $@
 	@echo '$(VENV) is ready.'
@@ -85,19 +86,29 @@ venv-demo:
 demo: venv-demo
 	@$(BIN)/palclient demo
 
+# `test` installs only what it needs, unless .venv already has everything. It imports a small part
+# of those packages, so compiling them all would be wasted.
+TEST_SETUP = $(if $(wildcard $(READY)),,READY=$(READY)-test REQUIREMENTS=requirements/test.txt \
+    INSTALL_FLAGS=--no-compile)
+
 # mypy runs in parallel with the tests.
-test: lint-style
-	@$(MAKE) --no-print-directory -j2 lint-types test-short
+test:
+	@$(MAKE) --no-print-directory $(TEST_SETUP) lint-style
+	@$(MAKE) --no-print-directory $(TEST_SETUP) -j2 lint-types-native test-short
 
 # `test` and `test-long` skip the directories that .ci/run covers with other targets.
 IGNORES   := $(addprefix --ignore=tests/,compat $(addprefix system/,browser clusters etcd gui proxies))
 PARALLEL := $(BIN)/python -m pytest -n auto --dist loadscope --no-loadscope-reorder
 
+# With EACH_PYTHON=1, the tests marked long(each_python=True) move from `test-long` to `test`,
+# which CI runs on two Pythons and as two users.
+LONG := long$(if $(EACH_PYTHON), and not long(each_python=True))
+
 test-short: $(VENV)/.compiled
-	$(PARALLEL) $(IGNORES) -m 'not slow and not long'
+	$(PARALLEL) $(IGNORES) -rfE -m 'not slow and not ($(LONG))'
 
 test-long: $(VENV)/.compiled
-	$(BIN)/python -m pytest -n auto $(IGNORES) -m 'long and not slow'
+	$(BIN)/python -m pytest -n auto $(IGNORES) -m '$(LONG) and not slow'
 
 # Compile the tests once, instead of in every worker. The workers report any collection errors.
 $(VENV)/.compiled: $(READY)
@@ -107,7 +118,8 @@ test-unit: $(READY)
 	$(BIN)/python -m pytest -n auto -p tests.support.plugins.no_processes \
 	    -m 'not (slow or long or real)' tests/unit tests/simulation/keys
 
-# Extracts each release's source from the git history.
+# Extracts each release's source from the git history. With ALL_RELEASES=1, this target and
+# test-triad run live triads with every release, instead of only the oldest and the latest.
 test-compat: $(READY) etcd
 	$(BIN)/python -m pytest -n 2 --dist loadscope tests/compat
 
@@ -165,13 +177,14 @@ test-python-latest: etcd
 	    $(MAKE) --no-print-directory VENV=$(LATEST) PYTHON="$$python" venv
 	$(LATEST)/bin/python -m $(PIP_INSTALL) --upgrade --upgrade-strategy eager \
 	    --no-build-isolation --editable '.[cli,fakeserver,server,signing,tls]'
-	@$(MAKE) --no-print-directory VENV=$(LATEST) test
+	@$(MAKE) --no-print-directory VENV=$(LATEST) test EACH_PYTHON=1
 	$(LATEST)/bin/python -m pytest tests/system/etcd/test_installed_wheel.py
 
 # The report is printed even if a test fails.
 coverage: $(VENV)/.compiled
 	@rm -rf build/coverage
-	-$(subst /python ,/coverage run ,$(PARALLEL)) $(IGNORES) -m 'not slow and not long'
+	-$(subst /python ,/coverage run ,$(PARALLEL)) $(IGNORES) \
+	    -m 'not slow and (not long or long(each_python=True))'
 	@$(BIN)/coverage combine --quiet
 	@$(BIN)/coverage html --directory build/coverage/html
 	@$(BIN)/coverage report
@@ -180,16 +193,19 @@ coverage: $(VENV)/.compiled
 
 lint: lint-style lint-types
 
+lint-types: lint-types-native lint-types-windows
+
 lint-style: $(READY)
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
 	$(BIN)/lint-imports
 
 # Buffers mypy's output, so that it does not interleave with the output of the tests.
-lint-types: $(READY)
+lint-types-native: $(READY)
 	@output=$$($(BIN)/mypy 2>&1); status=$$?; printf '\nmypy: %s\n' "$$output"; exit $$status
-	@output=$$($(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 2>&1); status=$$?; \
-	    printf '\nmypy for Windows: %s\n' "$$output"; exit $$status
+
+lint-types-windows: $(READY)
+	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32
 
 format: $(READY)
 	$(BIN)/ruff check --fix-only

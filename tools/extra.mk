@@ -79,7 +79,7 @@ test-archive:
 	@sh tools/test_archive.sh
 
 test-all: lint docs
-	$(BIN)/python -m pytest
+	ALL_RELEASES=1 $(BIN)/python -m pytest
 
 # ---------------------------------------------------------------------------------------- rare bugs
 
@@ -195,6 +195,9 @@ UPGRADE ?=
 
 lock: $(READY) $(UV)
 	$(RESOLVE) $(UPGRADE) --all-extras pyproject.toml requirements/dev.in -o requirements/dev.txt
+	$(RESOLVE) $(UPGRADE) --constraints requirements/dev.txt --all-extras pyproject.toml \
+	    requirements/test.in -o requirements/test.txt
+	$(RESOLVE) $(UPGRADE) requirements/pip.in -o requirements/pip.txt
 	$(RESOLVE) $(UPGRADE) requirements/lock.in -o requirements/lock.txt
 	$(RESOLVE) $(UPGRADE) requirements/mutants.in -o requirements/mutants.txt
 	$(RESOLVE) $(UPGRADE) --constraints requirements/dev.txt requirements/desktop.in \

@@ -24,7 +24,8 @@ fi
 # Download as the caller, whose pip settings and certificates the other user may be unable to read.
 "$python" -m venv "$scratch/pip"
 "$scratch/pip/bin/python" -m pip download --no-input --disable-pip-version-check -qq \
-    --dest "$scratch/wheels" --require-hashes -r requirements/demo.txt -r requirements/dev.txt
+    --dest "$scratch/wheels" --require-hashes \
+    -r requirements/pip.txt -r requirements/demo.txt -r requirements/test.txt
 
 set -- env -i HOME="$home" TMPDIR="$home/tmp" PATH=/usr/bin:/bin LANG=C.UTF-8 CI="${CI:-}" \
     PIP_CONFIG_FILE=/dev/null PIP_NO_INDEX=1 PIP_FIND_LINKS="$scratch/wheels"
@@ -34,4 +35,4 @@ if [ "$(id -u)" = 0 ]; then
     set -- setpriv --reuid "$account" --regid "$(id -g "$account")" --clear-groups "$@"
 fi
 "$@" make demo
-"$@" make test
+"$@" make test EACH_PYTHON=1

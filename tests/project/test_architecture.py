@@ -629,9 +629,9 @@ def test_import_loads_no_heavy_modules_and_has_no_side_effects() -> None:
 # --------------------------------------------------------------------------------- the requirements
 
 
-def pinned_versions() -> list[tuple[str, str]]:
+def pinned_versions(file_name: str = "dev.txt") -> list[tuple[str, str]]:
     """Return the lock file's (name, version) pairs. A package may have one for each platform."""
-    text = (ROOT / "requirements" / "dev.txt").read_text(encoding="utf-8")
+    text = (ROOT / "requirements" / file_name).read_text(encoding="utf-8")
     return [
         (canonicalize_name(name), version)
         for name, version in re.findall(r"^([\w.-]+)==(\S+)", text, flags=re.MULTILINE)
@@ -672,8 +672,9 @@ def test_lock_file_pins_every_requirement_within_its_range() -> None:
     ]
     declared += [
         line
-        for line in (ROOT / "requirements" / "dev.in").read_text(encoding="utf-8").splitlines()
-        if line and not line.startswith("#")
+        for name in ("test.in", "dev.in")
+        for line in (ROOT / "requirements" / name).read_text(encoding="utf-8").splitlines()
+        if line and not line.startswith(("#", "-r"))
     ]
     pins = pinned_versions()
     unsatisfied = [
@@ -685,6 +686,11 @@ def test_lock_file_pins_every_requirement_within_its_range() -> None:
         )
     ]
     assert_no_violations(unsatisfied, "Run `make lock`: not pinned, or outside their range")
+
+
+@pytest.mark.parametrize("file_name", ["demo.txt", "test.txt"])
+def test_lock_files_of_one_environment_pin_same_versions(file_name: str) -> None:
+    assert set(pinned_versions(file_name)) < set(pinned_versions()), "Run `make lock`."
 
 
 def test_requirements_files_name_no_package_index() -> None:

@@ -109,12 +109,14 @@ def test_suite_leaves_no_files_in_real_home_directory(tmp_path):
     assert not list(home.iterdir())
 
 
+@pytest.mark.long(each_python=True)
 def test_settings_of_developer_are_hidden_from_tests(tmp_path):
     names = ["http_proxy", "ALL_PROXY", "NO_COLOR", "COLUMNS", "PALCLIENT_TLS", "LM_LICENSE_FILE"]
     environment = dict.fromkeys([*names, "PALCLIENT_REWRITE"], "inherited")
     assert "1 passed" in run_pytest(tmp_path, ENVIRONMENT_TEST, **environment)
 
 
+@pytest.mark.long(each_python=True)
 def test_temporary_paths_are_not_glob_patterns(tmp_path):
     (directory := tmp_path / "scratch [1]").mkdir()
     source = "import glob, tempfile\ndef test_matches(): assert glob.glob(tempfile.gettempdir())"
@@ -122,6 +124,7 @@ def test_temporary_paths_are_not_glob_patterns(tmp_path):
     assert "1 passed" in output
 
 
+@pytest.mark.long(each_python=True)
 def test_nested_pytest_stays_in_temporary_directory_of_this_run(tmp_path):
     source = "import os\ndef test_path(tmp_path): assert tmp_path.is_relative_to(os.environ['RUN'])"
     assert "1 passed" in run_pytest(tmp_path, source, RUN=str(tmp_path.parent))

@@ -80,6 +80,7 @@ def names_defined_in(*packages):
     return set().union(*map(defined_names, list_python_files(*packages)))
 
 
+@cache
 def dotted_name_exists(dotted_name):
     """Return whether this names a module, or an attribute of one."""
     path = ROOT
@@ -103,6 +104,7 @@ def find_stale_references(text):
     return missing | {path for path in QUOTED_PATH.findall(text) if not any(ROOT.glob(path))}
 
 
+@pytest.mark.long(each_python=True)
 def test_modules_named_in_strings_exist():
     # The compatibility programs also run on releases, whose modules have other names.
     skipped = ROOT / "tests" / "compat" / "programs"
@@ -142,6 +144,7 @@ def list_attribute_lookups(path):
                 yield ast.unparse(owner), name
 
 
+@pytest.mark.long(each_python=True)
 def test_attributes_named_in_getattr_and_hasattr_exist():
     """A rename misses names in strings, after which ``getattr`` silently returns its default."""
     missing = []
@@ -158,6 +161,7 @@ def test_attributes_named_in_getattr_and_hasattr_exist():
     assert not missing, "\n".join(["Rename these, or extend FOREIGN_ATTRIBUTES:", *missing])
 
 
+@pytest.mark.long(each_python=True)
 def test_attributes_used_in_console_templates_exist():
     """Each ``x.name`` in an HTML template must match a name or string in the Python source.
 

@@ -104,6 +104,7 @@ def test_borrowed_seat_serves_one_offline_lease_at_a_time_until_returned(triad: 
             online_client.return_borrowed("X")
 
 
+@pytest.mark.long(each_python=True)
 def test_lease_emits_lost_event_when_borrowed_seat_expires() -> None:
     """An offline lease has no renewals that would reveal the expiry."""
     events = list[Event]()
@@ -330,6 +331,7 @@ def test_async_client_borrows_uses_and_returns_seat(triad: FakeTriad) -> None:
     assert seats_in_use(triad) == 0
 
 
+@pytest.mark.long(each_python=True)
 def test_borrowed_seat_survives_disk_loss_of_each_node_in_turn() -> None:
     with (
         FakeTriad(features={"X": 1}, in_process=True, signed=True) as triad,
@@ -605,6 +607,7 @@ def test_borrowed_seat_with_unconfirmed_return_is_unusable(triad: FakeTriad) -> 
         assert client.borrowed() == ()
 
 
+@pytest.mark.long(each_python=True)
 def test_unconfirmed_borrow_can_be_returned_later(triad: FakeTriad) -> None:
     """The server may have granted the seat, so the client must store its ID."""
 

@@ -274,6 +274,7 @@ def test_status_exits_with_5_and_lists_servers_if_none_responds(
     assert stdout.count("timed out: ") == 1
 
 
+@pytest.mark.long(each_python=True)
 @needs_signals
 def test_status_watch_shows_failover_and_exits_cleanly_on_ctrl_c() -> None:
     with FakeTriad(features={"X": 1}, heartbeat_s=FAST_HEARTBEAT_S) as triad:
@@ -498,6 +499,7 @@ def test_unencodable_characters_in_output_are_replaced() -> None:
     assert "Lizenz-??.ini" in child.stderr
 
 
+@pytest.mark.long(each_python=True)
 @needs_signals
 def test_closed_stdout_pipe_exits_silently_with_1(triad: FakeTriad) -> None:
     """As in ``palclient status | head -0``."""
@@ -521,6 +523,7 @@ def test_closed_stdout_pipe_exits_silently_with_1(triad: FakeTriad) -> None:
         assert process.wait(WAIT_TIMEOUT_S) == 1
 
 
+@pytest.mark.long(each_python=True)
 @needs_signals
 def test_ctrl_c_exits_with_130_without_traceback() -> None:
     with faulty_servers.StubServer(faulty_servers.never_responds) as server:

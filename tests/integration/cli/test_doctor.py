@@ -177,6 +177,7 @@ def test_first_failed_check_identifies_injected_fault(
     assert first_failure(doctor(servers=triad.servername, timeout=timeout_s)) == (code, reason)
 
 
+@pytest.mark.long(each_python=True)
 def test_partition_between_standbys_warns_and_names_both(triad: FakeTriad) -> None:
     """Seats are still available, but one more failure could break the quorum."""
     triad.partition("secondary", "tertiary")
@@ -239,6 +240,7 @@ def test_tls_check_fails_if_client_requires_tls_and_servers_lack_it(
     assert first_failure(doctor(ini=ini, timeout=TIMEOUT_S))[0] == "PAL-D05"
 
 
+@pytest.mark.long(each_python=True)
 def test_doctor_diagnoses_triad_with_tls_and_signatures(tmp_path: Path) -> None:
     """A healthy triad passes. A wrong publisher key and a frozen node each fail the right check."""
     with FakeTriad(

@@ -172,6 +172,7 @@ def test_signal_during_command_startup_is_forwarded(
             assert command.run() == ExitCode.SIGNALED + signal.SIGTERM
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has process ids for threads")
 def test_signal_delivered_to_background_thread_is_forwarded(triad: FakeTriad) -> None:
     """The kernel may pick any thread, in which case the main thread's wait is not interrupted."""
@@ -217,6 +218,7 @@ def test_signals_are_forwarded_to_command(triad: FakeTriad) -> None:
         assert seats_in_use(triad) == 0
 
 
+@pytest.mark.long(each_python=True)
 def test_short_ttl_frees_seat_soon_after_exec_is_killed() -> None:
     """A killed ``exec`` cannot check in, so --ttl 1 must override the server's TTL of 600 s.
 
@@ -295,6 +297,7 @@ def test_signal_while_queued_cancels_checkout_and_exits(
         assert holder.wait_for_exit() == 0
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("on_loss, exit_code", [("warn", 3), ("stop", 1)])
 def test_lost_seat_is_reported_and_on_loss_stop_terminates_command(
     on_loss: str, exit_code: int
@@ -410,6 +413,7 @@ def test_controlling_terminal_is_detected_when_stdin_is_redirected() -> None:
         assert child.wait_for_exit() == 0, child.stderr
 
 
+@pytest.mark.long(each_python=True)
 def test_exec_honors_version_publisher_key_and_offline_options(tmp_path, monkeypatch):
     """``palclient exec`` passes these options on to its checkout."""
     for name, value in home_environment(tmp_path).items():

@@ -105,6 +105,7 @@ def test_status_warns_of_wrong_servername_entry(
     )
 
 
+@pytest.mark.long(each_python=True)
 def test_checkout_error_names_wrong_servername_entry(triad: FakeTriad) -> None:
     """The primary's port is wrong, and the two standbys report the correct one."""
     primary, secondary, tertiary = (node.endpoint for node in triad.nodes)
@@ -140,6 +141,7 @@ def test_swapped_servername_entries_are_logged_once(
     )
 
 
+@pytest.mark.long(each_python=True)
 def test_unreachable_servername_entry_is_logged_once(
     triad: FakeTriad, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -411,6 +411,7 @@ def test_aclose_with_invalid_timeout_leaves_client_open(triad: FakeTriad) -> Non
     asyncio.run(main())
 
 
+@pytest.mark.long(each_python=True)
 def test_aclose_does_not_make_pending_checkin_raise(node: NullLicenseServer) -> None:
     """Closing the client while ``checkin`` awaits a response must let that call return normally.
 
@@ -543,6 +544,7 @@ def test_aclose_aborts_checkout_on_another_event_loop(node: NullLicenseServer) -
         assert any(request.startswith(b"DELETE") for request in server.requests), "no check-in"
 
 
+@pytest.mark.long(each_python=True)
 def test_checkin_without_response_does_not_raise_and_is_retried_in_background(
     node: NullLicenseServer,
 ) -> None:
@@ -794,6 +796,7 @@ def find_error_mismatches(servernames: list[str], timeout_s: float) -> list[str]
     return asyncio.run(compare_client_errors())
 
 
+@pytest.mark.long(each_python=True)
 def test_faulty_servers_cause_same_errors_as_in_sync_client() -> None:
     with ExitStack() as stack:
         servers = [

@@ -350,6 +350,7 @@ def assert_error_lists_all_servers(
     assert error.retryable
 
 
+@pytest.mark.long(each_python=True)
 def test_unreachable_servers_are_listed_in_error(tmp_path: Path) -> None:
     with ExitStack() as stack:
         ports = [stack.enter_context(faulty_servers.closed_port()) for _ in range(3)]
@@ -375,6 +376,7 @@ def test_unreachable_servers_are_listed_in_error(tmp_path: Path) -> None:
             client.checkout("X", timeout=0)
 
 
+@pytest.mark.long(each_python=True)
 def test_checkout_times_out_on_silent_and_slow_servers(
     make_client: Callable[[str], Client],
 ) -> None:
@@ -393,6 +395,7 @@ def test_checkout_times_out_on_silent_and_slow_servers(
         assert_error_lists_all_servers(caught.value, servername)
 
 
+@pytest.mark.long(each_python=True)
 def test_checkout_raises_no_quorum_when_only_one_node_runs(
     make_client: Callable[[str], Client],
 ) -> None:
@@ -408,6 +411,7 @@ def test_checkout_raises_no_quorum_when_only_one_node_runs(
         assert "two of the three servers" in caught.value.advice
 
 
+@pytest.mark.long(each_python=True)
 def test_silent_master_named_by_standbys_raises_checkout_timeout(
     make_client: Callable[[str], Client],
 ) -> None:
@@ -508,6 +512,7 @@ sys.stdin.readline()
 """
 
 
+@pytest.mark.long(each_python=True)
 @needs_signals
 def test_ctrl_c_inside_with_block_checks_in_seat(shared_triad: FakeTriad, ini: Path) -> None:
     with PythonProcess(HOLD_SEAT_PROGRAM, str(ini)) as child:
@@ -763,6 +768,7 @@ def test_process_exit_frees_seats_on_server(shared_triad: FakeTriad) -> None:
         assert pool_usage(shared_triad).in_use == 0
 
 
+@pytest.mark.long(each_python=True)
 def test_process_exits_cleanly_when_checkins_time_out() -> None:
     def assert_clean_exit(fault: Callable[[faulty_servers.StubConnection], None]) -> None:
         """Check that a process holding seats exits silently although ``fault`` stalls check-ins."""
@@ -781,6 +787,7 @@ def test_process_exits_cleanly_when_checkins_time_out() -> None:
     map_in_parallel(assert_clean_exit, faults)
 
 
+@pytest.mark.long(each_python=True)
 def test_checkin_during_network_fault_is_reported_as_unconfirmed() -> None:
     def assert_unconfirmed_checkin(fault: Callable[[faulty_servers.StubConnection], None]) -> None:
         master = StubMaster()
@@ -887,6 +894,7 @@ def test_next_checkout_restarts_crashed_renewal_thread(
         second.checkin()
 
 
+@pytest.mark.long(each_python=True)
 def test_unconfirmed_checkin_is_retried_when_servers_resume() -> None:
     with (
         FakeTriad(features={"X": 3}, heartbeat_s=SLOW_HEARTBEAT_S) as triad,
@@ -977,6 +985,7 @@ def test_close_stops_all_client_threads(shared_triad: FakeTriad) -> None:
     wait_until(lambda: not palclient_threads() - threads_before, "all threads have exited")
 
 
+@pytest.mark.long(each_python=True)
 def test_lease_is_suspect_during_network_fault_and_recovers() -> None:
     """A suspect lease is still valid, but its renewal is overdue."""
 
@@ -1004,6 +1013,7 @@ def test_lease_is_suspect_during_network_fault_and_recovers() -> None:
     map_in_parallel(check_recovery, NETWORK_FAULTS)
 
 
+@pytest.mark.long(each_python=True)
 def test_lease_is_lost_when_ttl_expires_without_renewal() -> None:
     master = StubMaster(ttl_s=b"0.6")
     with (

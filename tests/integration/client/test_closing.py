@@ -120,6 +120,7 @@ def test_nonblocking_close_returns_seat_in_background(triad: FakeTriad) -> None:
     wait_until(lambda: triad.usage()["features"][0]["in_use"] == 0, "the seat is free")
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.triad(features={"X": 1}, ttl_s=300.0, heartbeat_s=SLOW_HEARTBEAT_S)
 def test_exit_right_after_nonblocking_close_returns_seat(triad: FakeTriad) -> None:
     """No background thread gets to send the check-in, so the exit handler must send it."""

@@ -143,6 +143,7 @@ def test_outage_error_names_setting_that_chose_server(server, settings_environ, 
     assert re.findall(r"servers=|PALCLIENT_(?:SERVERNAME|INI)", outage.value.advice) == [source]
 
 
+@pytest.mark.long(each_python=True)
 def test_outage_errors_name_ini_file(server, tmp_path):
     content = f"[License]\nSERVERNAME={server.start().servername}\n"
     ini = write_ini_file(tmp_path / "site", content.encode())

@@ -291,6 +291,7 @@ def test_listener_can_check_out_and_close_client() -> None:
         )
 
 
+@pytest.mark.long(each_python=True)
 def test_full_event_queue_drops_and_counts_oldest_events() -> None:
     dispatcher = ThreadEventDispatcher()
     started = threading.Event()
@@ -636,6 +637,7 @@ def test_unchanged_queue_position_is_logged_once(caplog):
     assert not any(vars(event_logger).values())
 
 
+@pytest.mark.long(each_python=True)
 def test_ttl_shorter_than_failover_time_warns_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -224,6 +224,7 @@ FAILURE_CASES = {
 }
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("failure", FAILURE_CASES.values(), ids=list(FAILURE_CASES))
 def test_error_lists_failure_of_each_faulty_server(
     failure: FailureCase, make_client: Callable[[str], Client]
@@ -283,6 +284,7 @@ def test_checkout_succeeds_with_two_faulty_servers(failure: FailureCase) -> None
         assert count_checkouts(servers[1]) == 1
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize(
     "unreachable_port, outcome",
     [
@@ -356,6 +358,7 @@ def test_unsupported_protocol_version_raises_without_retry() -> None:
         assert sum(len(server.requests) for server in servers) == 1
 
 
+@pytest.mark.long(each_python=True)
 def test_overloaded_nodes_are_not_retried_before_retry_after(
     make_client: Callable[[str], Client],
 ) -> None:
@@ -371,6 +374,7 @@ def test_overloaded_nodes_are_not_retried_before_retry_after(
         assert all(len(server.requests) == 1 for server in servers)
 
 
+@pytest.mark.long(each_python=True)
 def test_briefly_overloaded_master_is_retried_without_failover() -> None:
     master = ScriptedNode(role="primary")
     standbys = [
@@ -398,6 +402,7 @@ def test_briefly_overloaded_master_is_retried_without_failover() -> None:
         assert [count_checkouts(server) for server in servers[1:]] == [0, 0]
 
 
+@pytest.mark.long(each_python=True)
 def test_circular_master_hints_cause_no_request_storm(
     make_client: Callable[[str], Client],
 ) -> None:
@@ -415,6 +420,7 @@ def test_circular_master_hints_cause_no_request_storm(
         assert all(count_checkouts(server) <= MAX_REQUESTS_UNTIL_TIMEOUT for server in servers)
 
 
+@pytest.mark.long(each_python=True)
 def test_circular_master_hints_with_rising_terms_cause_no_request_storm(
     make_client: Callable[[str], Client],
 ) -> None:
@@ -451,6 +457,7 @@ def test_circular_master_hints_with_rising_terms_cause_no_request_storm(
         assert all(count_checkouts(server) <= MAX_REQUESTS_UNTIL_TIMEOUT for server in servers)
 
 
+@pytest.mark.long(each_python=True)
 def test_master_with_outdated_term_is_ignored() -> None:
     current = ScriptedNode(role="secondary", term=7)
     stale = ScriptedNode(role="primary", term=6)
@@ -491,6 +498,7 @@ def test_master_with_outdated_term_is_ignored() -> None:
             assert lease.grant.role == Role.SECONDARY
 
 
+@pytest.mark.long(each_python=True)
 def test_two_masters_in_same_term_are_both_ignored_until_next_term() -> None:
     """Only one master can win an election term, so the client trusts neither of two claimants."""
     primary = ScriptedNode(role="primary", term=3)
@@ -533,6 +541,7 @@ def test_two_masters_in_same_term_are_both_ignored_until_next_term() -> None:
             assert lease.grant.role == Role.PRIMARY
 
 
+@pytest.mark.long(each_python=True)
 def test_single_master_of_another_cluster_is_ignored() -> None:
     foreign_node = ScriptedNode(role="primary", problem="not-master", master="secondary")
     master = ScriptedNode(role="secondary", term=2)
@@ -698,6 +707,7 @@ def test_checkout_tries_every_address_of_host() -> None:
         assert len(server.requests) == 2  # the checkout and the check-in
 
 
+@pytest.mark.long(each_python=True)
 def test_ipv6_address_is_bracketed_in_host_header_and_errors(
     make_client: Callable[[str], Client],
 ) -> None:

@@ -120,6 +120,7 @@ def test_checkin_of_lost_seat_does_not_affect_its_replacement(master: StubMaster
     assert count_checkouts(master) >= 2
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("wait", [0, None])
 def test_concurrent_seat_calls_time_out_in_parallel(wait):
     """If the threads took turns, the last one would fail only after eight timeouts."""

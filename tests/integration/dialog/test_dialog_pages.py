@@ -128,6 +128,7 @@ def test_opening_help_preserves_partly_typed_server_name(open_dialog):
     assert wait_for_page(dialog, PageKind.SERVER).server == "27000@li"
 
 
+@pytest.mark.long(each_python=True)
 def test_queued_checkout_completes_while_help_is_open(open_dialog, server):
     # Another user takes the only seat.
     other_checkout_id = new_checkout_id()
@@ -139,6 +140,7 @@ def test_queued_checkout_completes_while_help_is_open(open_dialog, server):
     wait_for_lease(dialog).checkin()
 
 
+@pytest.mark.long(each_python=True)
 def test_trial_page_reports_unreachable_server_and_retry_gets_seat(
     open_dialog, server, trial_arguments, local_license, tmp_path
 ):
@@ -189,6 +191,7 @@ def test_trial_page_reports_license_for_another_computer(
     assert page.default is ButtonAction.ENTER_LICENSE
 
 
+@pytest.mark.long(each_python=True)
 def test_floating_seat_page_reports_license_for_another_computer(
     open_dialog, server, local_license
 ):
@@ -246,6 +249,7 @@ def test_connecting_page_does_not_mention_server_if_none_is_configured(
     wait_for_lease(dialog).checkin()
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("has_trial", [False, True])
 def test_site_server_is_offered_when_saved_server_is_down(
     open_dialog, server, local_license, tmp_path, has_trial

@@ -38,6 +38,7 @@ def test_empty_servername_falls_back_to_trial_if_one_exists(
         assert lease.grant.is_local
 
 
+@pytest.mark.long(each_python=True)
 def test_empty_application_servername_does_not_hide_site_server(open_dialog, server, tmp_path):
     write_ini_file(
         tmp_path / "site", f"[License]\nSERVERNAME={server.start().servername}\n".encode()
@@ -64,6 +65,7 @@ def test_refresh_raises_and_keeps_seat_if_servername_becomes_unusable(
         assert server.pool()["in_use"] == 1
 
 
+@pytest.mark.long(each_python=True)
 def test_dialog_saves_server_and_keeps_installer_settings(
     open_dialog, server, installed_ini, tmp_path
 ):

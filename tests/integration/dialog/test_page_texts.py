@@ -8,6 +8,7 @@ from tests.support.fixtures.dialogs import open_help, wait_for_page
 pytestmark = [pytest.mark.real, pytest.mark.usefixtures("dialog_environ")]
 
 
+@pytest.mark.long(each_python=True)
 def test_full_pool_text_does_not_repeat_heading(open_dialog, server):
     # Another user takes the only seat.
     server.start().checkout()

@@ -74,6 +74,7 @@ def test_tls_is_preferred_if_server_also_allows_plain_http(open_dialog, server, 
     assert find_servername().tls.wanted
 
 
+@pytest.mark.long(each_python=True)
 def test_tls_is_detected_when_reentered_site_server_starts_late(
     open_dialog, server, trusted_tls_flags, tmp_path
 ):

@@ -83,6 +83,7 @@ def test_api_pauses_resumes_kills_restarts_and_stops_nodes(
     assert call_api(control, "POST", "/nodes/tertiary/stop")[1]["state"] == "down"
 
 
+@pytest.mark.long(each_python=True)
 def test_api_partitions_and_restores_links(triad: FakeTriad, control: Control) -> None:
     """The control API can cut and restore one link, or isolate a node to force a failover."""
     call_api(control, "PUT", "/links/primary/secondary", {"one_way": True})

@@ -154,6 +154,7 @@ def test_control_port_accepts_only_same_origin_browser_requests(
     assert request_control(control, "POST", "/control/heal", **headers)[0] == 200
 
 
+@pytest.mark.long(each_python=True)
 def test_event_stream_sends_initial_state_then_failover_and_checkout(
     triad: FakeTriad, control: Control, page: DashboardClient
 ) -> None:

@@ -121,6 +121,7 @@ def test_unauthenticated_connections_cannot_exhaust_descriptors(
         assert master.last_words == ""  # No error output.
 
 
+@pytest.mark.long(each_python=True)
 def test_node_responds_503_when_long_polls_use_all_descriptors() -> None:
     long_poll_request = (
         b"GET /v1/usage HTTP/1.1\r\nhost: [::1]\r\nprefer: wait=%d\r\n\r\n" % MAX_LONG_POLL_S

@@ -53,6 +53,7 @@ def fakeserver_thread_names() -> list[str]:
     ]
 
 
+@pytest.mark.long(each_python=True)
 def test_seat_survives_kill_and_restart_of_master(triad: FakeTriad) -> None:
     checkout_id = str(uuid.uuid4())
     assert request_checkout(triad.primary, checkout_id)[0] == 201
@@ -71,6 +72,7 @@ def test_seat_survives_kill_and_restart_of_master(triad: FakeTriad) -> None:
     assert count_seats_in_use(triad) == 1
 
 
+@pytest.mark.long(each_python=True)
 def test_frozen_master_responds_only_after_resume_and_is_deposed(triad: FakeTriad) -> None:
     triad.primary.pause()
     assert triad.primary.state == "frozen"
@@ -95,6 +97,7 @@ def test_frozen_node_can_be_killed_and_restarted(triad: FakeTriad) -> None:
     wait_until(lambda: triad.tertiary.state == "standby", "the tertiary follows")
 
 
+@pytest.mark.long(each_python=True)
 def test_stopped_master_hands_over_to_secondary(triad: FakeTriad) -> None:
     # A handover needs a link that heartbeats have confirmed in both directions.
     serving_entry = triad.journal.named("serving")[-1]
@@ -126,6 +129,7 @@ def test_triad_recovers_from_network_faults_and_failpoint_crash(triad: FakeTriad
     assert count_seats_in_use(triad) == 0
 
 
+@pytest.mark.long(each_python=True)
 def test_client_lease_is_renewed_by_new_master_after_failover(
     triad: FakeTriad, tmp_path: Path
 ) -> None:
@@ -144,6 +148,7 @@ def test_client_lease_is_renewed_by_new_master_after_failover(
         assert count_seats_in_use(triad) == 1
 
 
+@pytest.mark.long(each_python=True)
 def test_close_releases_thread_ports_and_state_directory(tmp_path: Path) -> None:
     checkout_id = str(uuid.uuid4())
     with FakeTriad(
@@ -176,6 +181,7 @@ def test_close_releases_thread_ports_and_state_directory(tmp_path: Path) -> None
     assert fakeserver_thread_names() == []
 
 
+@pytest.mark.long(each_python=True)
 def test_nodes_report_settled_only_once_master_is_elected() -> None:
     """A node is "settled" once it is master or standby. The "settle" command waits for that."""
     with FakeTriad(

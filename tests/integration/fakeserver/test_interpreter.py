@@ -121,6 +121,7 @@ def test_application_named_python_does_not_start_itself_endlessly(tmp_path: Path
     assert 1 <= count_starts(log) <= 1 + 2 * 3  # itself, and for each role a fork server and a node
 
 
+@pytest.mark.long(each_python=True)
 def test_fakeserver_command_refuses_to_run_inside_node_process() -> None:
     """The command runs in a subprocess here, because it installs signal handlers."""
     result = subprocess.run(

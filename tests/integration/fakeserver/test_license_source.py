@@ -327,6 +327,7 @@ def test_usage_counts_all_holders_after_failover_to_smaller_license(
         assert len(pool.holders) == len(leases)
 
 
+@pytest.mark.long(each_python=True)
 def test_usage_lists_held_feature_missing_from_new_masters_license(
     tmp_path: Path, unequal_licenses: tuple[Path, Path]
 ) -> None:
@@ -358,6 +359,7 @@ def test_usage_lists_held_feature_missing_from_new_masters_license(
     assert summary == [("X", 2, 0, 0), ("Y", 0, 1, 1)]
 
 
+@pytest.mark.long(each_python=True)
 def test_log_and_status_report_files_that_differ_between_nodes(
     tmp_path: Path, unequal_licenses: tuple[Path, Path]
 ) -> None:

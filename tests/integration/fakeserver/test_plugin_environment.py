@@ -151,6 +151,7 @@ def test_without_fixture():
 """
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("has_state_variable", [False, True])
 def test_cleared_environment_does_not_expose_real_state_directory(tmp_path, has_state_variable):
     shell = {
@@ -181,6 +182,7 @@ def test_mocked_system(local_license, tmp_path, target):
 """
 
 
+@pytest.mark.long(each_python=True)
 @needs_posix("the pwd module")
 def test_state_isolation_tolerates_mocked_system(tmp_path):
     output = run_suite(tmp_path, MOCKED_SYSTEM_SUITE, {"HOME": str(tmp_path / "home")})

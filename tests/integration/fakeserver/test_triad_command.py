@@ -175,6 +175,7 @@ def test_palclient_triad_reports_options_error_at_start_and_reread(tmp_path: Pat
     assert err.count(f"{options}, line 2, column 5: error: ") == 2
 
 
+@pytest.mark.long(each_python=True)
 def test_reread_command_applies_changed_options_file(tmp_path: Path) -> None:
     """The user ann is denied until the EXCLUDE rule is removed and "reread" is typed."""
     options = tmp_path / "options"
@@ -245,6 +246,7 @@ def test_reread_command_applies_changed_options_file(tmp_path: Path) -> None:
     assert str(options) in err
 
 
+@pytest.mark.long(each_python=True)
 def test_palclient_triad_keeps_running_after_piped_stdin_closes() -> None:
     """Test suites in other languages start it without input, and stop it with SIGTERM."""
     with start_palclient_triad() as process:

@@ -54,6 +54,7 @@ def test_first_usage_page_has_full_counts_but_limited_holders(
     assert counts == {"SIM": (2, 1), "CAD": (CAD_HOLDER_COUNT, MAX_PAGE_ENTRIES - 1), "X": (0, 0)}
 
 
+@pytest.mark.long(each_python=True)
 def test_client_triad_and_cli_list_each_holder_once_across_pages(
     triad: FakeTriad, capsys: pytest.CaptureFixture[str]
 ) -> None:

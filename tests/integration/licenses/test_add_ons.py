@@ -33,6 +33,7 @@ def expiring_add_on_subscription(dialog_environ, subscriber, server, tmp_path): 
     subscriber.fail_shop_requests(PAYMENT_DECLINED)
 
 
+@pytest.mark.long(each_python=True)
 def test_expiring_add_on_triggers_reminder_and_retry_renews_it(subscriber):
     """Renewing an add-on from its reminder must not disturb the application's floating seat.
 
@@ -60,6 +61,7 @@ def test_expiring_add_on_triggers_reminder_and_retry_renews_it(subscriber):
     assert len(subscriber.reminder_times) == 1
 
 
+@pytest.mark.long(each_python=True)
 def test_window_of_floating_seat_shows_add_on_expiry_and_offers_borrowing(subscriber):
     """The subscription to add-on G expires in three days, and its renewal was declined."""
     page = start_and_read_license_window(subscriber)

@@ -46,6 +46,7 @@ def conflicting_ini_files(server, tmp_path, monkeypatch):
         yield site_ini, user_ini
 
 
+@pytest.mark.long(each_python=True)
 def test_unreachable_error_explains_that_user_ini_overrides_site_server(
     server, conflicting_ini_files
 ):

@@ -27,6 +27,7 @@ def idle_timeout_server(tmp_path):
         yield server.start()
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.real
 def test_idle_timeout_is_suspended_while_any_thread_is_busy(idle_timeout_server):
     events = []
@@ -48,6 +49,7 @@ def test_idle_timeout_is_suspended_while_any_thread_is_busy(idle_timeout_server)
     assert sum(isinstance(event, Lost) for event in events) == 1
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.real
 def test_idle_lease_queues_for_seat_when_user_becomes_active(idle_timeout_server):
     """A lease that lost its seat while idle queues on new activity, ahead of later requests."""
@@ -72,6 +74,7 @@ def test_idle_lease_queues_for_seat_when_user_becomes_active(idle_timeout_server
             assert server.checkout(THIRD_USER_CHECKOUT_ID, feature="CAM", queue=True).status == 202
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.real
 def test_queued_lease_leaves_queue_when_user_goes_idle_again(idle_timeout_server):
     """An idle user must not keep a place in the queue, ahead of users who need the seat."""

@@ -705,6 +705,7 @@ def test_concurrent_starts_share_one_renewal_request_and_its_result(harness, mon
     assert {lease.license_expires for lease in leases} == {new_expiry}
 
 
+@pytest.mark.long(each_python=True)
 def test_lease_keeps_floating_seat_when_expired_local_license_is_renewed(harness, server, tmp_path):
     harness.activate_key()
     harness.advance_days(40)

@@ -64,6 +64,7 @@ def test_invalid_tls_argument_raises_on_first_request(local_license):
         client.status()
 
 
+@pytest.mark.long(each_python=True)
 def test_slow_httpx_import_does_not_count_against_checkout_timeout(local_license, tmp_path):
     program = """
 import time

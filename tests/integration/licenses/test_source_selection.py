@@ -251,6 +251,7 @@ def test_expiring_trial_switches_to_server_without_interruption(
     assert [type(event).__name__ for event in events] == ["Acquired", "Reacquired", "Returned"]
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.real
 def test_expired_trial_lease_queues_if_pool_is_full(local_license, one_seat_server):
     local_license.write_trial("CAM", days=1)
@@ -275,6 +276,7 @@ def test_expired_trial_lease_queues_if_pool_is_full(local_license, one_seat_serv
         assert not lease.is_local
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.real
 def test_installed_renewal_takes_over_at_midnight_without_interruption(
     local_license, one_seat_server
@@ -359,6 +361,7 @@ def test_expired_lease_with_reacquire_never_stays_invalid_until_refresh(local_li
         lease.refresh()
 
 
+@pytest.mark.long(each_python=True)
 def test_trial_expiry_does_not_suggest_purchase_while_server_is_down(
     local_license, unreachable_servername
 ):

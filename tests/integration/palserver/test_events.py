@@ -83,6 +83,7 @@ def test_debug_log_has_separate_lines_for_borrow_and_address(server):
     assert address_line == "Address of ann@pc7 is 127.0.0.1"
 
 
+@pytest.mark.long(each_python=True)
 def test_event_filters_work_while_server_is_stopped(server):
     """Record one event three days ago and three now, then query them with ``palserver events``.
 
@@ -164,6 +165,7 @@ def test_unusable_event_database_warns_without_blocking_checkouts(server, is_new
     assert "events" not in str(server.status()["warnings"])
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.skipif(sys.platform == "win32", reason="the free space is faked for one system")
 def test_events_are_buffered_while_disk_is_nearly_full(server):
     """The remaining space is left for the seat table. Buffer overflow is recorded as a gap."""
@@ -198,6 +200,7 @@ def test_denial_event_can_cite_non_utf8_file_name(server):
     assert server.checkout().status == 201
 
 
+@pytest.mark.long(each_python=True)
 def test_idle_timeout_is_recorded_as_idle_event(server):
     server.options_file.write_text("TIMEOUT F 1\n")
     server.start()

@@ -28,6 +28,7 @@ def is_closed(connection, data=b""):
         return True
 
 
+@pytest.mark.long(each_python=True)
 def test_request_timeout_closes_slow_connections_but_not_keep_alive_ones(server):
     """Incomplete requests time out, even if bytes trickle in. Idle keep-alive connections stay."""
     server.start(clock_offset_s=0).exec_python(f"{CONNECTIONS_MODULE}.REQUEST_TIMEOUT_S = 0.5")

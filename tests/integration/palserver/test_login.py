@@ -62,6 +62,7 @@ def test_login_is_possible_only_after_valid_password_is_set(server):
     assert json.loads((server.state_dir / "password.json").read_text())["version"] == 1
 
 
+@pytest.mark.long(each_python=True)
 def test_logout_expiry_and_password_change_invalidate_session(server, admin):
     server.start(clock_offset_s=0)
     admin.log_in()

@@ -71,6 +71,7 @@ def test_documented_tls_setup_keeps_leases_and_access_keys(server):
     assert server.checkout().status == 401
 
 
+@pytest.mark.long(each_python=True)
 @needs_root
 @pytest.mark.skipif(not shutil.which("sqlite3"), reason="needs sqlite3")
 def test_documented_backup_restores_borrowed_seat(server):

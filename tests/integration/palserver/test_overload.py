@@ -157,6 +157,7 @@ def test_only_clients_beyond_connection_limit_must_reconnect(server, tmp_path, h
     server.wait_for_log("--max-connections")
 
 
+@pytest.mark.long(each_python=True)
 def test_connection_idle_longer_than_ttl_is_evicted_for_new_one(server):
     server.start("--max-connections", 1, "--ttl", 0.5)
     with server.connect() as idle_connection:
@@ -171,6 +172,7 @@ def test_connection_idle_longer_than_ttl_is_evicted_for_new_one(server):
             assert idle_connection.recv(1) == b""
 
 
+@pytest.mark.long(each_python=True)
 def test_queued_tls_handshakes_complete_although_other_clients_disconnect(server, tmp_path):
     """More connections arrive together than the server starts handshakes for at a time."""
     credentials = sites.SiteCredentials(tmp_path, has_tls=True)

@@ -11,6 +11,7 @@ from tests.support.processes.servers import DAY_S
 pytestmark = pytest.mark.real
 
 
+@pytest.mark.long(each_python=True)
 def test_removed_client_loses_lease_and_does_not_reclaim_seat(server):
     with Client(server.start("--ttl", 6).servername) as client:
         lease = client.checkout("F")

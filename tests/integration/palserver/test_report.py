@@ -46,6 +46,7 @@ def test_report_totals_survive_kill_and_are_readable_without_server(server):
     assert last_day_report["days"] == report["days"][-1:]
 
 
+@pytest.mark.long(each_python=True)
 def test_corrupt_history_is_reported_without_blocking_checkouts(server):
     server.state_dir.mkdir()
     (server.state_dir / "history.db").write_bytes(b"x" * 5000)
@@ -122,6 +123,7 @@ def test_report_escapes_user_and_feature_names_in_every_format(server, tmp_path)
     assert page.tags & {"img", "script", "svg", "rect"} == {"svg", "rect"}
 
 
+@pytest.mark.long(each_python=True)
 def test_report_overwrites_only_earlier_reports(server, tmp_path):
     """A mistyped path must not destroy the license or a key."""
     server.start()

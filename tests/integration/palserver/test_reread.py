@@ -58,6 +58,7 @@ def test_sighup_reloads_license_unless_file_is_empty(server):
     wait_until(lambda: server.pool()["total"] == 9, "the new license")
 
 
+@pytest.mark.long(each_python=True)
 def test_reread_that_would_revoke_held_seats_requires_force(server, run_command):
     """While a client holds F 1.0, install licenses that would each invalidate its lease.
 
@@ -163,6 +164,7 @@ def test_reread_rejects_certificate_that_would_lock_out_clients(server, run_comm
     assert run_command("reread").exit_code == 0
 
 
+@pytest.mark.long(each_python=True)
 def test_licenses_from_file_and_directory_are_combined(server, run_command, run_lint, tmp_path):
     """The main license has three seats of F, and a file in a second --license path adds two.
 

@@ -139,6 +139,7 @@ def test_invalid_options_line_prevents_start(server):
     assert f"{server.options_file}, line 2" in server.start_expecting_error()
 
 
+@pytest.mark.long(each_python=True)
 def test_second_server_on_same_machine_cannot_serve_same_license(server, tmp_path):
     """Two servers would double the seats, so a machine-wide lock protects the license.
 

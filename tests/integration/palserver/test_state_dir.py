@@ -75,6 +75,7 @@ def test_history_from_newer_release_is_reported_and_seats_are_granted(server, ru
     server.wait_for_log("a newer palserver release. Reinstall")
 
 
+@pytest.mark.long(each_python=True)
 @needs_linux("prlimit")
 def test_client_error_blames_full_disk_instead_of_quorum(server):
     """A file size limit of zero imitates a full disk. A single server has no quorum to lose."""

@@ -63,6 +63,7 @@ def test_kills_under_load_neither_lose_nor_over_issue_seats(server, kills):
     assert min(counts["granted"], counts["checked"]) >= kills
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.skipif(not shutil.which("strace"), reason="strace is not installed")
 @needs_linux("strace")
 def test_grant_is_synced_to_disk_before_response(server, tmp_path):
@@ -109,6 +110,7 @@ def test_renewals_and_repeated_checkouts_do_not_write_to_disk(server):
     assert {path: path.read_bytes() for path in server.state_dir.iterdir()} == original_files
 
 
+@pytest.mark.long(each_python=True)
 @needs_linux("prlimit")
 def test_full_disk_blocks_new_grants_but_not_renewals(server):
     """A file size limit of zero imitates a full disk."""
@@ -178,6 +180,7 @@ def test_corrupt_seat_database_prevents_start_until_deleted(server, corruption):
     assert re.search("WARNING: .* no seats are checked out or borrowed", server.start().log)
 
 
+@pytest.mark.long(each_python=True)
 def test_restored_backup_keeps_seats_and_grant_sequence_increases(server, tmp_path):
     """The backup has one borrowed seat, but not a later checkout.
 

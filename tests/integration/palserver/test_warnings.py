@@ -61,6 +61,7 @@ def test_license_expiry_is_announced_and_leases_get_24_hour_grace(server, capsys
     assert server.checkout(checkout_id).problem == "expired"
 
 
+@pytest.mark.long(each_python=True)
 def test_server_warns_while_files_on_disk_are_invalid_or_need_restart(
     server, run_command, run_lint
 ):
@@ -94,6 +95,7 @@ def test_server_warns_while_files_on_disk_are_invalid_or_need_restart(
     wait_until(lambda: not read_warnings(server), "the warning clears")
 
 
+@pytest.mark.long(each_python=True)
 def test_missing_options_file_warns_until_restored_or_reread_is_forced(server, run_command):
     """Losing the options file would lift all access rules, so the warning survives a restart."""
     server.options_file.write_text("EXCLUDE F USER bob\n")
@@ -180,6 +182,7 @@ def test_status_warns_if_server_listens_only_on_loopback(server):
     assert "--listen 0.0.0.0" in read_warnings(server.start("--listen", "127.1"))
 
 
+@pytest.mark.long(each_python=True)
 def test_bug_in_config_monitor_warns_without_stopping_server(tmp_path):
     with ServerProcess(tmp_path) as server:
         # Make the validation of changed files raise TypeError.

@@ -68,6 +68,7 @@ def test_batch_renewal_has_result_for_each_id(master):
     assert results[unknown_id]["code"] == -41
 
 
+@pytest.mark.long(each_python=True)
 def test_unrenewed_lease_expires_and_is_reclaimed_as_new_grant(master):
     grant = master.checkout(ttl_s=0.2).body
     wait_until(lambda: master.pool()["in_use"] == 0, "the lease expires")
@@ -215,6 +216,7 @@ def test_master_responds_immediately_to_long_poll(master):
     assert response.body["waited_s"] == 0
 
 
+@pytest.mark.long(each_python=True)
 def test_standby_refers_client_to_master_or_waits_for_election(master, standby):
     status = master.status()
     referral = standby.checkout(headers={"Prefer": "wait=30"})

@@ -216,6 +216,7 @@ if child_pid:
 """
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no fork")
 def test_async_client_works_after_fork_on_loop_without_add_reader(
     triad: FakeTriad,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.support.processes.children import PythonProcess
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.scripted_nodes import StubMaster
@@ -32,6 +34,7 @@ client.close()
 """
 
 
+@pytest.mark.long(each_python=True)
 def test_lease_is_renewed_while_greenlet_never_yields() -> None:
     """Renewals need a real thread, even under gevent.
 

@@ -182,6 +182,7 @@ def test_pytest_httpx(httpx_mock):
 """
 
 
+@pytest.mark.long(each_python=True)
 def test_checkout_bypasses_respx_and_pytest_httpx_mocks(tmp_path):
     """An application's tests may mock its own API. Both libraries fail on unexpected requests."""
     path = tmp_path / "test_application.py"

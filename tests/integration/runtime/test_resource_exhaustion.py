@@ -47,6 +47,7 @@ print(lease.state.value, flush=True)
 """
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.skipif(sys.platform == "win32", reason="POSIX only: setrlimit")
 def test_lease_is_renewed_while_descriptors_are_exhausted() -> None:
     """The child waits for three renewals, closes its client, and prints the lease's state."""
@@ -76,6 +77,7 @@ print(imports, flush=True)
 """
 
 
+@pytest.mark.long(each_python=True)
 def test_renewal_and_checkin_import_no_modules() -> None:
     """Imports need free descriptors, and a background import can break the main thread's."""
     with (
@@ -141,6 +143,7 @@ except palclient.PalError as error:
 """
 
 
+@pytest.mark.long(each_python=True)
 def test_checkout_in_subinterpreter_fails_before_any_request() -> None:
     """The error advises using the main interpreter.
 

@@ -182,6 +182,7 @@ def test_fake_triad_requires_access_key_on_every_node(tmp_path):
             client.checkout("X", timeout=3600)
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize(
     "initial_key_line", [f"\nLICENSE_ACCESS_KEY={WRONG_KEY}", ""], ids=["other", "none"]
 )
@@ -247,6 +248,7 @@ def test_running_client_keeps_key_when_new_ini_does_not_apply(server, tmp_path, 
             assert lease.valid
 
 
+@pytest.mark.long(each_python=True)
 def test_malformed_key_is_only_warning_unless_server_requires_key(server, tmp_path, caplog):
     """An application written for 0.2.0 may use LICENSE_ACCESS_KEY for its own purposes."""
     malformed_line = f"\nLICENSE_ACCESS_KEY={VALID_KEY} für Köln"

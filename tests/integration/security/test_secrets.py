@@ -38,6 +38,7 @@ def read_command_lines_and_environments(*pids: int) -> Iterator[str]:
             yield Path(f"/proc/{pid}/{name}").read_text("utf-8", "replace")
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.real
 def test_secrets_appear_in_no_output_log_or_state_file(
     tmp_path: Path,

@@ -157,6 +157,7 @@ def test_license_is_sent_only_once_across_signed_responses() -> None:
     assert master.licenses_sent == 1
 
 
+@pytest.mark.long(each_python=True)
 def test_async_client_verifies_signatures() -> None:
     async def check_out(servername: str, key: str, timeout_s: float = 30) -> bool:
         async with (
@@ -256,6 +257,7 @@ def test_response_signed_for_previous_request_is_rejected() -> None:
     assert "does not match this answer and request" in checkout_rejection_reason(master)
 
 
+@pytest.mark.long(each_python=True)
 def test_unsigned_renewal_neither_extends_nor_ends_lease() -> None:
     master = SigningStubMaster()
     with verifying_client(master) as client, client.checkout("X") as lease:
@@ -282,6 +284,7 @@ NODE_IDENTITY = '"node":"n","role":"primary","cluster":"c","term":1'
 LICENSE_WITHOUT_X = make_license(feature="Y permanent 5")
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize(
     "renewal_result",
     ['{"ttl_s":900}', '{"ttl_s":0}', f"{{{problem_fields('lease-unknown', 404)}}}"],
@@ -332,6 +335,7 @@ def test_batch_renewal_extends_only_licensed_features() -> None:
         assert lease_x.valid is True
 
 
+@pytest.mark.long(each_python=True)
 def test_server_unlicensed_for_feature_cannot_change_client_state() -> None:
     """Once a server's signed license no longer has X, the client must not act on its responses."""
     master = SigningStubMaster()
@@ -549,6 +553,7 @@ def test_grant_with_better_terms_than_license_is_rejected(forged_field):
     assert "that the publisher has not signed" in checkout_rejection_reason(master)
 
 
+@pytest.mark.long(each_python=True)
 def test_single_publisher_key_instead_of_list_raises_config_error():
     with pytest.raises(ConfigError, match="must be a list"):
         checkout("F", servers="1@127.0.0.1", publisher_keys="ab" * 32)

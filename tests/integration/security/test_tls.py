@@ -204,6 +204,7 @@ def test_unverified_context_and_invalid_tls_values_are_rejected() -> None:
             client.checkout("X", timeout=0)
 
 
+@pytest.mark.long(each_python=True)
 def test_required_client_certificate_is_reported(ca_file: Path) -> None:
     context = trusted_server_context()
     context.verify_mode = ssl.CERT_REQUIRED
@@ -246,6 +247,7 @@ def test_status_suggests_enabling_tls_for_tls_server(capsys: pytest.CaptureFixtu
     assert "No server is serving" not in output.out
 
 
+@pytest.mark.long(each_python=True)
 def test_plain_client_suggests_enabling_tls_for_tls_server() -> None:
     with (
         run_tls_master(trusted_server_context()) as (_, servername),
@@ -255,6 +257,7 @@ def test_plain_client_suggests_enabling_tls_for_tls_server() -> None:
         client.checkout("X", timeout=0)
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("mismatched_index", [0, 1, 2])
 @pytest.mark.parametrize("use_tls", [True, False])
 def test_checkout_skips_node_with_mismatched_tls_mode(

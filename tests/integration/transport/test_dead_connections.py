@@ -51,6 +51,7 @@ class ConnectionDroppingFirewall:
         self.first_live_connection = len(server.connections)
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("idle_count", [1, 8, 31])
 def test_renewal_reconnects_after_one_attempt_on_dead_connection(idle_count: int) -> None:
     """Trying every dead connection in the pool could take longer than the lease lasts."""
@@ -92,6 +93,7 @@ def test_status_reconnects_when_idle_connection_is_dead() -> None:
         assert client.status(timeout=1).nodes[0].reachable
 
 
+@pytest.mark.long(each_python=True)
 def test_async_checkout_and_checkin_recover_from_dead_connections() -> None:
     firewall = ConnectionDroppingFirewall()
 

@@ -301,6 +301,7 @@ assert "httpx" not in sys.modules
     assert result.stderr == ""
 
 
+@pytest.mark.long(each_python=True)
 def test_grant_rejected_for_cluster_mismatch_is_checked_in() -> None:
     """Before its first election, a server reports a provisional cluster ID.
 

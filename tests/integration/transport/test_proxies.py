@@ -116,6 +116,7 @@ def test_retry_after_header_is_parsed(value, seconds):
     assert send_to_mock(lambda _: httpx.Response(503, headers=headers)).retry_after_s == seconds
 
 
+@pytest.mark.long(each_python=True)
 def test_request_is_not_retried_when_retry_after_exceeds_timeout():
     """This uses a pooled connection, on which a failure is normally retried immediately."""
     master = StubMaster()

@@ -141,6 +141,7 @@ def test_status_finds_master_at_last_address(round_robin_triad):
         assert client.status(timeout=TIMEOUT_S).master is not None
 
 
+@pytest.mark.long(each_python=True)
 def test_status_finds_master_when_first_address_is_frozen(start_servers):
     servername, _ = start_servers(
         {ADDRESS_1: never_responds, ADDRESS_2: standby("tertiary"), ADDRESS_3: MASTER}
@@ -225,6 +226,7 @@ def test_dual_stack_server_gets_long_poll_over_ipv4(start_servers, listens_on_ip
         assert b"Prefer: wait" not in b"".join(servers["::1"].requests)
 
 
+@pytest.mark.long(each_python=True)
 def test_closed_ipv6_port_of_standby_is_not_mistaken_for_failed_master(start_servers):
     """The client would then long-poll the standby, which would take over and serve the request."""
     servername, _ = start_servers({ADDRESS_1: standby("secondary", takes_over=True), "::1": None})

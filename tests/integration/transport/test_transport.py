@@ -455,6 +455,7 @@ def test_timeout_on_reused_connection_is_not_retried(
     assert failure.detail.startswith("no response within")
 
 
+@pytest.mark.long(each_python=True)
 @needs_descriptors
 def test_thousand_requests_leak_no_descriptors_or_objects() -> None:
     transport = DefaultTransport()
@@ -690,6 +691,7 @@ def test_hanging_lookup_of_one_address_family_does_not_block_other() -> None:
         transport.close()
 
 
+@pytest.mark.long(each_python=True)
 @needs_linux
 def test_working_address_after_many_blackholed_ones_is_reached() -> None:
     """Attempts overlap, so that every address is tried before the timeout (RFC 8305, section 5)."""
@@ -709,6 +711,7 @@ def test_working_address_after_many_blackholed_ones_is_reached() -> None:
     assert transport.resolver.get_cached("lic1.example")[0] == addresses[-1]
 
 
+@pytest.mark.long(each_python=True)
 @needs_linux
 def test_last_address_moves_to_front_after_connect_timeout() -> None:
     """It had the least time to connect, which may not have been enough on a slow network."""

@@ -130,6 +130,7 @@ def iter_spec_problems(node: object) -> Iterator[tuple[int, str]]:
             yield from iter_spec_problems(child)
 
 
+@pytest.mark.long
 def test_spec_is_valid_openapi_3_1() -> None:
     # Imported here because it takes a second.
     from openapi_spec_validator import validate

@@ -55,6 +55,8 @@ def all_blocks(*kinds: str) -> list[CodeBlock]:
 
 PYTHON_BLOCKS = all_blocks("python")
 PYTHON_PAGES = sorted({block.location.partition(":")[0] for block in PYTHON_BLOCKS})
+FIRST_PAGES = ("README.md", "docs/tutorial.md")
+"""The pages that a newcomer reads first. ``make test`` runs their examples."""
 
 SHELLS = {"sh", "console", "bat", "powershell"}
 BLOCK_RUNNERS = {
@@ -102,8 +104,13 @@ def triad() -> Iterator[FakeTriad]:
 
 
 @pytest.mark.real
-@pytest.mark.long
-@pytest.mark.parametrize("page", PYTHON_PAGES)
+@pytest.mark.parametrize(
+    "page",
+    [
+        page if page in FIRST_PAGES else pytest.param(page, marks=pytest.mark.long)
+        for page in PYTHON_PAGES
+    ],
+)
 def test_python_examples_run_and_print_documented_output(
     page: str, triad: FakeTriad, tmp_path: Path
 ) -> None:

@@ -60,6 +60,7 @@ def test_asyncio_service_survives_failover_and_checks_in_on_shutdown(triad: Fake
     wait_until(lambda: seats_in_use(triad) == 0, "the master has read the return")
 
 
+@pytest.mark.long(each_python=True)
 def test_excel_bridge_shares_one_seat_between_concurrent_requests(triad: FakeTriad) -> None:
     """The pool has only one seat. The example responds with 5% of each value."""
     with run_example("excel_bridge.py", triad.servername) as child:

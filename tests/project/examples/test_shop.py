@@ -113,6 +113,7 @@ def test_sale_with_invalid_customer_name_or_zero_computers_is_rejected(shop):
         shop.sell("17", "Example Ltd", computers=0)
 
 
+@pytest.mark.long(each_python=True)
 def test_concurrent_sales_activations_and_releases_are_atomic(shop, activation_url, monkeypatch):
     """Each request pauses after reading the sale, so missing locking would show as a race."""
     read_sale = example._read_sale

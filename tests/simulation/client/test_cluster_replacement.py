@@ -77,6 +77,7 @@ def test_other_cluster_is_ignored_while_current_cluster_responds(scenario):
     assert lease._session.route is scenario.client._provider.config_loader.configured_route
 
 
+@pytest.mark.long(each_python=True)
 def test_lost_lease_waits_for_free_seat_on_replacement_cluster(scenario, caplog):
     """The INI file is unchanged, but one of its host names now resolves to a full new server."""
     # Give the old server three host names, and connect to it.

@@ -79,6 +79,7 @@ def test_trial_lease_takes_seat_within_one_minute_of_availability(scenario, caus
     assert scenario.old_server.seats_in_use() == 1
 
 
+@pytest.mark.long(each_python=True)
 def test_lost_lease_of_removed_feature_holds_no_seat(scenario):
     """The lease's feature is removed from the license. Its retries must not leak a checkout."""
     # Give the server three host names, of which only the first keeps resolving.

@@ -153,6 +153,7 @@ def test_job_takes_borrowed_seat_freed_during_outage(scenario, holder, run_job, 
     assert job.stderr.count(NOTICE) == notices
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("is_borrowed_seat_freed", [False, True])
 def test_redirected_job_with_borrowed_seat_outlasts_outage_of_new_server(
     scenario, holder, run_job, is_borrowed_seat_freed

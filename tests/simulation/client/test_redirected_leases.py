@@ -90,6 +90,7 @@ def test_lease_with_reacquire_never_does_not_follow_redirect(scenario):
     assert new_server.seats_in_use() == 0
 
 
+@pytest.mark.long(each_python=True)
 def test_lost_lease_tries_both_servers_while_new_pool_is_full(scenario):
     lease = scenario.checkout(scenario.make_client_with_trial())
     new_server = scenario.admin.redirect_to_new_server(ONE_SEAT)
@@ -418,6 +419,7 @@ def test_seat_recovers_lost_shared_lease_using_callers_ini_file(scenario):
     assert new_server.seats_in_use() == 1
 
 
+@pytest.mark.long(each_python=True)
 def test_denied_move_holds_back_only_leases_with_same_seat_count(app, request_log):
     """On a new one-seat server, denied two-seat leases must not block a one-seat lease.
 

@@ -56,6 +56,7 @@ def test_leases_in_shared_session_follow_their_own_ini_files(scenario, change):
     assert scenario.admin.server.seats_in_use() == 1
 
 
+@pytest.mark.long(each_python=True)
 def test_pool_retires_idle_sessions_but_keeps_session_with_lease(scenario):
     """The client opens a session per server, and repeated redirects must not accumulate them."""
     lease = scenario.checkout()

@@ -207,6 +207,7 @@ def move_single_server(site):
     site.start("d", licensed="d")
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize(
     "migrate, production, retired, both_serve",
     [
@@ -252,6 +253,7 @@ def test_production_keeps_serving_when_retired_machines_restart(
     assert not any("gives_way_to" in get_status(site[name]) for name in production)
 
 
+@pytest.mark.long(each_python=True)
 def test_member_with_old_single_license_waits_until_triad_stops(site):
     """Machine a grows into the triad a, b, c, and is then restarted with its original license.
 
@@ -277,6 +279,7 @@ def test_member_with_old_single_license_waits_until_triad_stops(site):
     assert site.borrow_seats("a") == SEATS - 1
 
 
+@pytest.mark.long(each_python=True)
 def test_shrinking_does_not_wait_for_previously_replaced_machine(site):
     """Machine c left the triad earlier and serves alone, which must not suspend machine a."""
     replace_member_and_reuse_standalone(site)
@@ -296,6 +299,7 @@ def test_reread_into_another_triad_suspends_server_while_old_one_serves(site):
     assert "still serves" in server.node.suspension_reason
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("has_new_term", [True, False])
 def test_upgraded_triad_ignores_replaced_machine(site, has_new_term):
     """Machine d has replaced c, which now serves alone. The upgraded triad must still serve.

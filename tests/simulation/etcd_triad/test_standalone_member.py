@@ -103,6 +103,7 @@ def test_triad_waits_for_standalone_member_and_keeps_its_borrowed_seat(index):
         assert "gives_way_to" not in get_status(master)
 
 
+@pytest.mark.long(each_python=True)
 def test_triad_resumes_in_higher_term_once_standalone_member_stays_down():
     with running_triad() as history:
         standalone, peers = split_off_standalone(history, index=1)
@@ -215,6 +216,7 @@ def test_failover_does_not_wait_for_probe_of_stopped_master():
         assert secondary.may_serve
 
 
+@pytest.mark.long(each_python=True)
 def test_suspended_member_is_reported_as_not_serving_instead_of_down():
     """A member that restarts with a single-server license suspends itself, to avoid split-brain.
 

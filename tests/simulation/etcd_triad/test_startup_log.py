@@ -41,6 +41,7 @@ def stopped_triad():
         yield history
 
 
+@pytest.mark.long(each_python=True)
 def test_staggered_startup_logs_no_warnings(stopped_triad, log_messages):
     """The machines start one by one, each server five seconds before its etcd member."""
     for server, member in zip(stopped_triad.nodes, MEMBERS, strict=True):
@@ -64,6 +65,7 @@ def test_server_waiting_for_etcd_warns_once_after_grace_period(stopped_triad, lo
     assert sum("TCP ports" in line for line in log_messages["warning"]) == 1
 
 
+@pytest.mark.long(each_python=True)
 def test_etcd_failure_after_startup_is_logged_promptly(log_messages):
     with running_triad() as history:
         advance(history, SETTLE_S + 1)

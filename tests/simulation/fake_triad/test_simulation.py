@@ -339,6 +339,7 @@ def test_prove_prints_row_for_each_mutation(capsys: pytest.CaptureFixture[str]) 
     ]
 
 
+@pytest.mark.long(each_python=True)
 def test_prove_prints_rerun_command_first_and_last(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--histories", "2", "--seed", "83", "--jobs", "1", "--no-mutations"]) == 0
     first, *_, last = capsys.readouterr().out.splitlines()

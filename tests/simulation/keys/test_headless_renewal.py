@@ -71,15 +71,15 @@ def test_server_checkout_error_also_reports_renewal_failure(subscriber, server):
     subscriber.shop_handler = lambda _: subscriber.local_license.issue("G", days=30)
     subscriber.activate_key()
     subscriber.jump_clock(40 * DAY_S)
-    original_error = checkout_error(subscriber, "G", servers=server.servername)
+    original_error = checkout_error(subscriber, "G", servers=server.servername, timeout=0)
 
     subscriber.fail_shop_requests(PAYMENT_DECLINED)
     subscriber.renew_license()
-    error = checkout_error(subscriber, "G", servers=server.servername)
+    error = checkout_error(subscriber, "G", servers=server.servername, timeout=0)
     assert error.user_message.endswith(f"{PAYMENT_DECLINED.message} {original_error.user_message}")
 
     # The dialog shows the same error, and must not repeat the reason.
-    page = subscriber.start_app("G", servers=server.servername).page
+    page = subscriber.start_app("G", servers=server.servername, timeout=0).page
     assert (page.text + page.note).count(PAYMENT_DECLINED.message) == 1
 
 

@@ -247,6 +247,7 @@ def test_key_for_trial_is_renewed_daily_then_hourly_after_expiry(subscriber):
     assert request_intervals(subscriber) == [25 * HOUR_S, 14 * DAY_S, HOUR_S]
 
 
+@pytest.mark.long(each_python=True)
 def test_running_application_restores_lapsed_add_on_within_one_hour(subscriber):
     issue = subscriber.local_license.issue
 

@@ -131,6 +131,7 @@ def test_renewal_waits_until_last_day_if_key_file_is_unwritable(
     assert len(due_subscriber.shop_requests) == 1
 
 
+@pytest.mark.long(each_python=True)
 def test_running_application_stays_licensed_if_key_file_is_unwritable(due_subscriber, monkeypatch):
     app = due_subscriber.start_app()
     fail_key_file_writes(monkeypatch)
@@ -182,6 +183,7 @@ def test_renewals_are_one_hour_apart_if_key_file_is_unwritable(due_subscriber, m
     assert len(due_subscriber.shop_requests) == 3
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("days", [0, 2])
 def test_deactivation_removes_licenses_renewed_during_disk_failure(
     due_subscriber, disk_failure, days

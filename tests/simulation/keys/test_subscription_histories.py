@@ -344,6 +344,7 @@ class SubscriptionSimulation:
         return f"{datetime.fromtimestamp(at, UTC)}, usage pattern: {self.usage_pattern}"
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize(
     "seed, expected_events",
     [(6, "warned paid evaluation"), (15, "paid refund failure"), (9, "license")],

@@ -12,7 +12,13 @@ LONG_SEEDS = [seed for seed in range(90) if seed not in REGRESSION_SEEDS] + [206
 
 @pytest.mark.parametrize(
     "seed",
-    [*REGRESSION_SEEDS, *(pytest.param(seed, marks=pytest.mark.long) for seed in LONG_SEEDS)],
+    [
+        *(
+            pytest.param(seed, marks=pytest.mark.long(each_python=True))
+            for seed in REGRESSION_SEEDS
+        ),
+        *(pytest.param(seed, marks=pytest.mark.long) for seed in LONG_SEEDS),
+    ],
 )
 def test_application_needs_no_restart_after_random_site_changes(seed):
     """After random server, DNS and settings changes, it must work as well as a new process."""

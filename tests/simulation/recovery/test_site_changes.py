@@ -87,6 +87,7 @@ def test_redirect_loses_only_add_on_missing_from_new_server(app, site):
     assert main_lease.grant.cluster == cluster_id(site, server=1)
 
 
+@pytest.mark.long(each_python=True)
 def test_lease_frees_seat_of_removed_feature_and_recovers_when_it_returns(app, site):
     """The add-on M is removed from the server's license while in use, and later restored."""
     lease = app.hold_lease("sync keys", "M")
@@ -121,6 +122,7 @@ def test_checkout_trusts_new_ca_after_ca_file_changes(app, site, client_spec):
     assert call_succeeds(app, client_spec)
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("reacquire", ["auto", "never"])
 def test_lost_lease_recovers_after_ca_file_is_updated(app, site, reacquire):
     site.set_certificate(server=0, authority="a", update_clients=True)
@@ -137,6 +139,7 @@ def test_lost_lease_recovers_after_ca_file_is_updated(app, site, reacquire):
     assert lease.valid
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("client_spec", ["sync", "checkout keys"])
 def test_lost_lease_gets_last_seat_of_server_that_replaced_its_triad(app, site, client_spec):
     """The lease's triad goes down, and its host name moves to a new server with a single seat.
@@ -157,6 +160,7 @@ def test_lost_lease_gets_last_seat_of_server_that_replaced_its_triad(app, site, 
     assert lease.grant.cluster == cluster_id(site, server=1)
 
 
+@pytest.mark.long(each_python=True)
 def test_unconfirmed_borrow_does_not_block_only_seat_of_replacement_server(app, site):
     """The response to a borrow request is lost, and then DNS moves to a new server with one seat.
 
@@ -236,6 +240,7 @@ def test_checkout_uses_site_server_after_user_removes_own_servername(app, site, 
     assert app.call(client_spec, "checkout").cluster == cluster_id(site, server=0)
 
 
+@pytest.mark.long(each_python=True)
 def test_errors_name_new_server_and_its_untrusted_certificate(app, site):
     lease = app.hold_lease("sync", "F")
     site.set_certificate(server=1, authority="b", update_clients=False)

@@ -194,6 +194,7 @@ def test_invalid_arguments_raise_when_mock_is_created(
         fakeserver.answer(**arguments)  # type: ignore[arg-type]
 
 
+@pytest.mark.long(each_python=True)
 def test_paginated_usage_report_lists_all_holders() -> None:
     """The mock must pass on the query string, which selects the page."""
     seats = MAX_PAGE_ENTRIES + 1

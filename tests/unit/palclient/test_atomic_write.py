@@ -432,6 +432,7 @@ def test_backup_restore_retries_rename_blocked_by_virus_scanner(tmp_path, blocke
     assert len(blocked_renames) == 2
 
 
+@pytest.mark.long(each_python=True)
 def test_license_install_and_trial_start_retry_blocked_renames(local_license, blocked_renames):
     """A simulated virus scanner blocks the first two renames of each file."""
     install_license(

@@ -198,6 +198,7 @@ def test_reread_updates_history_only_for_new_seat_count(tmp_path, seats, update_
     assert accrue_time.call_count == update_count
 
 
+@pytest.mark.long(each_python=True)
 def test_seats_are_recounted_in_small_batches_when_license_lines_change(tmp_path):
     async def count_iterations():
         server.node.configure(load_files(server.settings))

@@ -13,6 +13,7 @@ from tests.support.probing import request_node, wait_for
 pytestmark = pytest.mark.real
 
 
+@pytest.mark.long(each_python=True)
 def test_full_disk_causes_failover_and_node_recovers_without_restart(triad: FakeTriad) -> None:
     checkout_id = str(uuid.uuid4())
     pid = triad.primary.pid

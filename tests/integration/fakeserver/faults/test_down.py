@@ -17,6 +17,7 @@ from tests.support.systems import skip_on_wine
 pytestmark = pytest.mark.real
 
 
+@pytest.mark.long(each_python=True)
 @skip_on_wine("it sends a FIN before each reset")
 def test_down_refuses_and_resets_connections_without_killing_node(triad: FakeTriad) -> None:
     pid = triad.primary.pid

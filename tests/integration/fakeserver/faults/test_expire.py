@@ -13,6 +13,7 @@ from tests.support.probing import request_node
 pytestmark = pytest.mark.real
 
 
+@pytest.mark.long(each_python=True)
 def test_expire_denies_new_checkouts_but_keeps_existing_leases(triad: FakeTriad) -> None:
     checkout_id = str(uuid.uuid4())
     assert request_checkout(triad.primary, checkout_id)[0] == 201

@@ -15,6 +15,7 @@ from tests.integration.fakeserver.faults.node_requests import count_seats_in_use
 pytestmark = pytest.mark.real
 
 
+@pytest.mark.long(each_python=True)
 def test_filled_pool_stays_full_across_failover_until_healed(triad: FakeTriad) -> None:
     # Feature X has five seats. One goes to a real checkout, and the fault fills the rest.
     assert request_checkout(triad.primary)[0] == 201

@@ -111,6 +111,7 @@ def test_reset_clears_state_but_keeps_cluster_id_and_processes(triad: FakeTriad)
     assert count_seats_in_use(triad) == 1
 
 
+@pytest.mark.long(each_python=True)
 def test_reset_clears_stored_seats_of_killed_node() -> None:
     """Otherwise the node would win the next election and restore the old checkout."""
     with FakeTriad(features={"X": 1}, start=("primary",), ttl_s=30.0) as triad:

@@ -13,6 +13,7 @@ from tests.support.probing import CHECKOUT_BODY, request_node, wait_for
 pytestmark = pytest.mark.real
 
 
+@pytest.mark.long(each_python=True)
 def test_isolated_master_loses_quorum_and_secondary_takes_over(triad: FakeTriad) -> None:
     term = triad.primary.term
     triad.isolate("primary")
@@ -32,6 +33,7 @@ def test_isolated_master_loses_quorum_and_secondary_takes_over(triad: FakeTriad)
     )
 
 
+@pytest.mark.long(each_python=True)
 def test_partition_between_primary_and_secondary_keeps_master(triad: FakeTriad) -> None:
     """The primary keeps a quorum with the tertiary, which tells the secondary who is master."""
     triad.partition("primary", "secondary")
@@ -53,6 +55,7 @@ def test_partition_between_primary_and_secondary_keeps_master(triad: FakeTriad) 
     assert triad.primary.faults == triad.secondary.faults == ()
 
 
+@pytest.mark.long(each_python=True)
 def test_master_that_can_receive_but_not_send_is_replaced(triad: FakeTriad) -> None:
     triad.partition("primary", "secondary", one_way=True)
     triad.partition("primary", "tertiary", one_way=True)

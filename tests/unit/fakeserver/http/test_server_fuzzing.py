@@ -9,6 +9,7 @@ import re
 from collections.abc import Callable
 from typing import Any
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -238,6 +239,7 @@ def arbitrary_requests(draw: st.DrawFn) -> bytes:
     )
 
 
+@pytest.mark.long(each_python=True)
 @settings(deadline=None, max_examples=150)
 @example(
     [b"GET /v1/usage HTTP/1.1\r\nHost: [::1]\r\nConnection: close\r\n\r\n", b"\r\n"],

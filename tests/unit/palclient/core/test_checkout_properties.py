@@ -182,6 +182,7 @@ class RandomTriad:
         self.runner.complete_request(self.tasks[request.checkout_id], request.pending, outcome)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("first_seed", range(0, 3 * HISTORIES, HISTORIES))
 def test_grant_that_caller_did_not_get_is_checked_in(first_seed):
     cases = Counter()

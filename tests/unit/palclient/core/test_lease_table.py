@@ -148,6 +148,7 @@ def test_renewal_batches_leases_that_are_nearly_due() -> None:
     assert renewer.requests_of_kind("renewals")[1][1].request.body == b'{"ids":["c"]}'
 
 
+@pytest.mark.long
 def test_leases_checked_out_in_sequence_share_renewal_requests() -> None:
     """Separate jitter for each of the 1,000 leases would split every batch."""
     renewer = SimulatedLeaseRenewer()

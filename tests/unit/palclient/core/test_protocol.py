@@ -491,6 +491,7 @@ def test_arbitrary_bytes_raise_only_invalid_reply_error(
     assert_decodes_or_rejects(protocol_request, body, status)
 
 
+@pytest.mark.long
 @given(
     st.sampled_from(REQUESTS),
     st.sampled_from(VALID_BODIES),

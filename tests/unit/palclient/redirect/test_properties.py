@@ -5,6 +5,7 @@ from __future__ import annotations
 import tempfile
 from pathlib import Path
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -96,6 +97,7 @@ def servername_spans(content: bytes) -> list[tuple[int, int]]:
     return [entry.span for entry in read_ini(content).entries()]
 
 
+@pytest.mark.long(each_python=True)
 @settings(max_examples=30)
 @given(st.lists(damaged_ini_files(), min_size=1, max_size=4))
 def test_undo_restores_original_bytes_of_every_file(contents: list[bytes]) -> None:

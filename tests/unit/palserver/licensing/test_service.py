@@ -433,6 +433,7 @@ def test_checkin_is_idempotent_and_reports_which_ids_were_held(triad: InMemoryTr
     assert call_master(triad, Return(ids=("a",))).body["results"] == {"a": False}
 
 
+@pytest.mark.long
 def test_checked_in_id_can_be_reused_after_tombstone_expires(triad: InMemoryTriad) -> None:
     call_master(triad, Return(ids=("a",)))
     triad.advance(MIN_TOMBSTONE_LIFETIME_S)

@@ -110,6 +110,7 @@ def outcomes_with_and_without_msgspec(function: Callable[[], object]) -> set[str
     return results
 
 
+@pytest.mark.long(each_python=True)
 @given(VALUES)
 @example([float("nan")])
 @example({"user": "J\u00fcrgen"})
@@ -126,6 +127,7 @@ def test_encoding_is_same_with_and_without_msgspec(value: object) -> None:
     )
 
 
+@pytest.mark.long(each_python=True)
 @given(VALUES.map(lambda value: json.dumps(value).encode()) | st.binary(max_size=8))
 @example(b"[1e999]")
 @example(b'{"a": 1, "a": -0.0, "b": 18446744073709551617, "c": -9223372036854775809}')

@@ -40,6 +40,7 @@ def update(monkeypatch, wait_for_renewal):
         gc.freeze()
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize(
     "connections, blocks, is_collected",
     [
@@ -62,6 +63,7 @@ def test_frozen_garbage_is_collected_once_memory_per_connection_grows(
     assert wait_for_renewal.await_count == is_collected
 
 
+@pytest.mark.long(each_python=True)
 def test_temporary_growth_causes_no_full_collection(update, wait_for_renewal):
     for blocks in [1_000_000, 2_000_000] * 2:
         update(10_000, blocks)

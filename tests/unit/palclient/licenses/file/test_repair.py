@@ -115,6 +115,7 @@ def test_license_mangled_by_email_is_repaired(corruption, floating):
     assert_repaired(EMAIL_CORRUPTIONS[corruption](text), text)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("wrap_lines", [word_wrap, hard_wrap])
 def test_wrapped_lines_are_rejoined_at_any_width(wrap_lines):
     text = make_license()

@@ -36,6 +36,7 @@ RULES = [
 rule_lists = st.lists(st.sampled_from(RULES), max_size=3)
 
 
+@pytest.mark.long
 @given(rule_lists, rule_lists, st.sets(st.sampled_from("012345"), max_size=2))
 def test_new_denials_match_two_complete_replays(old_rules, new_rules, warned_ids):
     master = DispatcherHarness("FEATURE A acme 1 permanent 6")

@@ -74,6 +74,7 @@ def busy_connections(transport):
     return [connection for connection in transport._pool.connections if not connection.is_idle()]
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("is_silent", [False, True])
 def test_canceled_etcd_call_does_not_leak_connection(is_silent):
     """Requests to slower members are canceled at any stage. A leak makes the wait time out."""
@@ -93,6 +94,7 @@ def test_canceled_etcd_call_does_not_leak_connection(is_silent):
     asyncio.run(cancel_calls_and_wait_for_cleanup())
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("is_silent", [False, True])
 def test_canceled_watch_closes_connection(is_silent):
     """This includes a watch that is still connecting. A leak makes the wait time out."""
@@ -114,6 +116,7 @@ def test_canceled_watch_closes_connection(is_silent):
     asyncio.run(cancel_watches_and_wait_for_cleanup())
 
 
+@pytest.mark.long(each_python=True)
 def test_canceled_client_call_does_not_leak_custom_transport_connection():
     """Each failover cancels requests, so leaks would exhaust the pool of 100 connections."""
 
