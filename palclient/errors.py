@@ -21,11 +21,11 @@ from palclient.translation.user_messages import (
     LOSSES,
     REISSUE_ADVICE,
     SITE_SERVER_DIFFERS,
+    TOO_FEW_FREE,
     UNKNOWN_ISSUER,
     UNKNOWN_ISSUER_DETAIL,
     UNUSABLE,
     WAS_IDLE,
-    choose_message_key,
 )
 
 
@@ -436,3 +436,9 @@ def explain(error: Exception) -> str:
     if getattr(error, "winerror", None) in {2, 3}:
         return "No such file or directory"  # The same wording as `open` uses.
     return getattr(error, "strerror", None) or str(error) or type(error).__name__
+
+
+def choose_message_key(reason: str, in_use: int | None, total: int | None) -> str:
+    """Return the key in ``DENIALS`` for a denial, so that only a full pool is called full."""
+    has_free_seats = in_use is not None and total is not None and in_use < total
+    return TOO_FEW_FREE if reason == "seats-taken" and has_free_seats else reason

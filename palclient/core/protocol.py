@@ -26,10 +26,10 @@ from palclient.core.json_fields import (
     read_seconds,
     read_text,
 )
+from palclient.errors import choose_message_key
 from palclient.events import Waiting
 from palclient.licenses.versions import version_key
 from palclient.models import Grant, Holder, Role
-from palclient.translation.user_messages import choose_message_key
 from palclient.values import Value, replace
 
 PROBLEM_PREFIX = "urn:palclient:problem:"

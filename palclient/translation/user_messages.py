@@ -248,9 +248,3 @@ CONFIG_PROBLEMS = {
         " settings folder."
     ),
 }
-
-
-def choose_message_key(reason: str, in_use: int | None, total: int | None) -> str:
-    """Return the key in ``DENIALS`` for a denial, so that only a full pool is called full."""
-    has_free_seats = in_use is not None and total is not None and in_use < total
-    return TOO_FEW_FREE if reason == "seats-taken" and has_free_seats else reason

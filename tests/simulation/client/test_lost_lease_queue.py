@@ -475,3 +475,14 @@ def test_identical_redirected_leases_each_get_position(site):
     site.advance(TTL_S + 30)
 
     assert site.count_queued() == 3
+
+
+def test_lost_lease_is_not_told_that_pool_is_full_if_too_few_seats_are_free(site):
+    site.configure(seats=3)
+    lease = site.checkout(count=3)
+    site.sleep()
+    site.start_jobs("holder")
+    site.advance(3 * RETRY_S)
+    error = get_loss(lease)
+    assert error.cause == "seats-taken"
+    assert error.user_message.startswith("Too few licenses")
