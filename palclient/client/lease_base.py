@@ -211,14 +211,9 @@ class BaseLease:
             cause=cause,
         )
         record = self._record
-        redirect_error = record.context and get_lease_context(record).redirect_error
-        denial = redirect_error if isinstance(redirect_error, CheckoutDenied) else record.error
+        denial = self._get_redirect_denial() or record.error
         if isinstance(denial, CheckoutDenied) and denial.reason == cause:
             # Unlike the cause, the denial knows whether some seats are free.
-            error._message_key = denial._message_key  # noqa: SLF001 - the same package
-        denial = self._get_redirect_denial() or self._record.error
-        if cause == "seats-taken" and isinstance(denial, CheckoutDenied):
-            # Some seats may be free, although too few for this lease.
             error._message_key = denial._message_key  # noqa: SLF001 - the same package
         if not is_returned:
             self._add_advice(error, cause)
