@@ -528,5 +528,11 @@ class ClusterSession:
         self.leases.replace_cluster(self.tracker.topology.cluster, monotonic())
         self._wake_renewals()
 
+    def on_call_queued(self) -> None:
+        """Let lost leases make way for a call of this process that has just been queued."""
+        if not self.is_closed:
+            self._wake_renewals()
+            self.config_monitor.on_call_queued()
+
     def _wake_renewals(self) -> None:
         self.renewal_thread.wake()

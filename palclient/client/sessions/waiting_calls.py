@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING
+from typing import Protocol
 from weakref import WeakValueDictionary
 
 from palclient.core.queue_policy import WaitingCalls
 
-if TYPE_CHECKING:
-    from palclient.client.sessions.session import ClusterSession
+
+class _Session(Protocol):
+    def on_call_queued(self) -> None:
+        """Make any obstructing leases leave the queue. Must not block."""
 
 
 class WaitingCallRegistry(WaitingCalls):
@@ -18,9 +20,9 @@ class WaitingCallRegistry(WaitingCalls):
     def __init__(self) -> None:
         super().__init__()
         # Unlike a WeakSet, this can be copied while another thread adds to it.
-        self._sessions: WeakValueDictionary[int, ClusterSession] = WeakValueDictionary()
+        self._sessions: WeakValueDictionary[int, _Session] = WeakValueDictionary()
 
-    def add_session(self, session: ClusterSession) -> None:
+    def add_session(self, session: _Session) -> None:
         """Notify a session from now on, without keeping it alive."""
         self._sessions[id(session)] = session
 
@@ -31,9 +33,8 @@ class WaitingCallRegistry(WaitingCalls):
         self.queued_features[call] = feature
         for session_ref in self._sessions.valuerefs():
             session = session_ref()
-            if session is not None and not session.is_closed:
-                session.leases.wake()
-                session.config_monitor.on_call_queued()
+            if session is not None:
+                session.on_call_queued()
 
 
 _registry = WaitingCallRegistry()

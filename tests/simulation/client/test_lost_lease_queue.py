@@ -10,6 +10,7 @@ from palclient import Client, LeaseLost, Lost, Reacquired, SeatsTaken, Waiting
 from palclient.core import queue_policy
 from palserver.licensing.handlers.checkouts import CheckoutHandler
 from palserver.model.requests import Checkout, Usage
+from tests.simulation.client.helpers import PERPETUAL
 from tests.support.simulated import clients
 from tests.support.simulated.clients import TTL_S
 from tests.support.simulated.redirects import IDLE_TIMEOUT_S, ONE_SEAT
@@ -195,7 +196,30 @@ def test_checkin_cancels_queue_entry(site, interrupt, closes_client):
     assert site.count_queued() == 2
 
 
+def test_queued_lease_falls_back_to_new_license_file(site, app):
+    site.client = Client(license_file=app.license_path, **site.scenario.admin.client_options)
+    site.scenario.admin.redirect_to_new_server(ONE_SEAT)  # Its license is signed.
+    lease = site.lose_seat(site.checkout())
+    app.install_license(PERPETUAL)
+    site.advance()
+
+    assert lease.is_local
+    assert isinstance(site.scenario.events[-1], Reacquired)
+    assert site.count_queued() == 2
+
+
 # --- leases that do not queue ---
+
+
+def test_lease_whose_id_is_rejected_stays_lost(site):
+    """Servers respond in the same way after an administrator has removed the seat."""
+    lease = site.checkout()
+    site.server.checkin(lease.id)
+    site.start_jobs("holder", "first")
+    site.advance(TTL_S)
+
+    assert get_loss(lease).cause == "id-returned"
+    assert site.count_queued() == 1
 
 
 def test_lost_lease_of_several_seats_leaves_free_seats_to_others(site):
