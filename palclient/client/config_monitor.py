@@ -116,7 +116,7 @@ class ConfigMonitor:
     def on_call_queued(self) -> None:
         """Poll soon, because leases that are queued at new servers may have to make way."""
         for transfer in tuple(self._transfers.values()):
-            if transfer.is_contended:
+            if transfer.is_target_contended:
                 self.start(get_lease_context(transfer.record).config_loader)
 
     def on_relayed_renewal(self) -> None:
@@ -300,7 +300,7 @@ class ConfigMonitor:
 
     def _is_contended(self, record: LeaseRecord) -> bool:
         transfer = self._transfers.get(record.id)
-        return transfer is not None and transfer.is_contended
+        return transfer is not None and transfer.is_target_contended
 
     def _should_queue(self, record: LeaseRecord) -> bool:
         return record.joins_queue or self._is_contended(record)
@@ -319,7 +319,7 @@ class ConfigMonitor:
         transfer = self._transfers[record.id]
         denial = transfer.last_response
         if denial and should_join_queue(record, denial, calls, leases.count_claiming()):
-            transfer.is_contended = True
+            transfer.is_target_contended = True
             return (yield from self._try_transfer(record, target))
         return error
 

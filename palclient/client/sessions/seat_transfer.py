@@ -24,7 +24,7 @@ class SeatTransfer(CheckoutProgress):
     Every retry uses the same checkout ID, so it gets the same grant or keeps its queue position.
     `commit` assigns the granted seats to the lease, and `close` checks in unused ones.
     ``may_hold_seats`` is True while a master may hold seats or a queue position for the request.
-    ``is_contended`` is True if the request queues because others were queued at ``target``.
+    ``is_target_contended`` is True if the request queues because others were queued there.
 
     Args:
         record: The lease to transfer.
@@ -34,7 +34,7 @@ class SeatTransfer(CheckoutProgress):
         keep_id: Reuse the lease's current checkout ID instead of generating a new one.
     """
 
-    __slots__ = ("_is_needed", "is_contended", "record", "request", "target")
+    __slots__ = ("_is_needed", "is_target_contended", "record", "request", "target")
 
     def __init__(
         self,
@@ -51,7 +51,7 @@ class SeatTransfer(CheckoutProgress):
         super().__init__()
         self.record = record
         self.target = target
-        self.is_contended = False
+        self.is_target_contended = False
         self._is_needed = is_needed
         self.request = record.build_claim_request()
         if not keep_id:
