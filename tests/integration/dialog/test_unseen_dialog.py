@@ -64,7 +64,7 @@ def test_dialog_logs_each_cause_once(open_dialog, server, caplog, monkeypatch):
     wait_until(lambda: dialog.advance() and dialog._checkout.error is not first_error, "a retry")
     [outage] = caplog.records
     assert outage.levelname == "WARNING"
-    assert first_error.message in outage.message
+    assert f"{server.servername}: " in outage.message
 
     server.start()
     wait_for_page(dialog, PageKind.REFUSED)
