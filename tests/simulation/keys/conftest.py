@@ -13,6 +13,12 @@ def _isolate_settings(dialog_environ):
     """Give every test in this directory its own settings, state directory and default clients."""
 
 
+@pytest.fixture(autouse=True)
+def _skip_fsync(monkeypatch):
+    """A simulated year rewrites the key file thousands of times, and has no power failures."""
+    monkeypatch.setattr("os.fsync", lambda _: None)
+
+
 @pytest.fixture
 def active_subscriber(subscriber):
     """A subscriber who has just activated KEY-12345, and received a 30-day license."""
