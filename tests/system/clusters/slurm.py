@@ -27,12 +27,13 @@ KILL_WAIT_S = 2
 """Seconds between SIGTERM and SIGKILL. Slurm's default is 30."""
 
 # No cgroups, since containers often have none. Eight CPUs, so that jobs are limited by seats and
-# not by the machine. Jobs in the "urgent" partition preempt the others.
+# not by the machine. Jobs in the "urgent" partition preempt the others. Without EnableIPv6, Slurm
+# cannot resolve any address in a network namespace that has only a loopback interface.
 CONFIGURATION = """
 ClusterName=palclient
 SlurmctldHost={host}(127.0.0.1)
 SlurmctldPort={controller_port}
-CommunicationParameters=NoCtldInAddrAny,NoInAddrAny
+CommunicationParameters=NoCtldInAddrAny,NoInAddrAny,EnableIPv6
 SlurmUser={user}
 SlurmdUser={user}
 AuthType=auth/munge

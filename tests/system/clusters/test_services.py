@@ -33,9 +33,10 @@ def application(environ, start_response):
 
 
 @contextmanager
-def run_gunicorn(triad: FakeTriad, directory: Path) -> Iterator[PythonProcess]:
+def run_gunicorn(triad: FakeTriad, directory: Path, wait_s: float = 45) -> Iterator[PythonProcess]:
     """Start gunicorn with the documented configuration, and wait until both workers have seats."""
     configuration = write_recipe("gunicorn.conf.py", directory)
+    configuration.write_text(configuration.read_text().replace("wait=45", f"wait={wait_s}"))
     (directory / "web.py").write_text(APPLICATION)
     options = ["--bind", "127.0.0.1:0", "--preload", "--config", str(configuration)]
     with start_module(triad, directory, "gunicorn", *options, "web:application") as child:
@@ -55,13 +56,17 @@ def test_gunicorn_releases_seats_on_reload_and_shutdown(triad: FakeTriad, tmp_pa
     assert_released_as_documented(triad, "gunicorn", "a worker is stopped or reloaded")
 
 
-def test_seat_of_killed_gunicorn_worker_expires(triad: FakeTriad, tmp_path: Path) -> None:
-    """A killed worker cannot check in, as when gunicorn kills one that exceeds its timeout."""
-    with run_gunicorn(triad, tmp_path) as child:
-        for worker in holder_pids(triad):
+def test_gunicorn_survives_until_seats_of_killed_workers_expire(
+    triad: FakeTriad, tmp_path: Path
+) -> None:
+    """Only one seat is spare, so one replacement is denied until the old seats expire."""
+    with run_gunicorn(triad, tmp_path, wait_s=0) as child:
+        old_pids = holder_pids(triad)
+        for worker in old_pids:
             os.kill(worker, signal.SIGKILL)
-        # Kill the parent too, or it would start new workers that take seats.
-        child.process.kill()
+        wait_until(lambda: len(holder_pids(triad) - old_pids) == 2, "both workers are new")
+        child.process.send_signal(signal.SIGTERM)
+        assert child.wait_for_exit() == 0, child.stderr
         assert_released_as_documented(triad, "gunicorn", "a worker is killed, or exceeds `timeout`")
 
 

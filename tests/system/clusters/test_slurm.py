@@ -67,7 +67,7 @@ class SlurmJob:
         if use_srun:
             script = script.replace("exec palclient", "srun palclient")
         # Use the shortest TTL, so that seats expire quickly.
-        (directory / "job.sh").write_text(script.replace("--ttl 30", "--ttl 1"))
+        (directory / "job.sh").write_text(script.replace(" -- ", " --ttl 1 -- "))
         write_python_executable(directory / "simulate", APPLICATION)
         # Options on the command line take precedence over those in the script.
         self.id = slurm.submit(
