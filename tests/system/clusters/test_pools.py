@@ -26,7 +26,7 @@ import palclient
 
 def work(_):
     with palclient.seat("RISK_IND80", ttl=1):
-        print(os.getpid(), flush=True)
+        os.write(1, b"%d\\n" % os.getpid())  # print() could mix the lines of two workers.
         time.sleep(600)
 """
 POOL_SCRIPTS = {
