@@ -6,7 +6,7 @@ import argparse
 import re
 from collections.abc import Iterator
 from contextlib import ExitStack
-from datetime import UTC, date, datetime
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 from warnings import catch_warnings
@@ -124,7 +124,7 @@ def _add_feature_arguments(group: Any) -> None:
         help="add these seats to the customer's existing licenses (INCREMENT lines)",
     )
     group.add_argument(
-        "--version", metavar="V", action="append", help="the version of all features (default 1.0)"
+        "--version", metavar="V", default="1.0", help="the version of all features (default 1.0)"
     )
     group.add_argument(
         "--starts",
@@ -136,7 +136,6 @@ def _add_feature_arguments(group: Any) -> None:
         "--expires",
         metavar="DATE",
         type=parse_expiry,
-        action="append",
         help="last valid day of all features, such as 2030-12-31 (default: perpetual)",
     )
     group.add_argument(
@@ -198,9 +197,8 @@ def run(options: argparse.Namespace) -> int:
     Raises:
         ConfigError: the license would have errors, or the file cannot be written.
     """
-    last_day = _get_expiry(options)
-    if last_day and options.starts and last_day < options.starts:
-        options.parser.error(f"--expires {last_day} is before --starts {options.starts}")
+    if options.expires and options.starts and options.expires < options.starts:
+        options.parser.error(f"--expires {options.expires} is before --starts {options.starts}")
     with catch_warnings(record=True, action="always", category=UserWarning) as caught:
         template = (
             _format_trial(options) if options.trial_days else _format_floating_license(options)
@@ -209,7 +207,12 @@ def run(options: argparse.Namespace) -> int:
     key = PublisherKey.generate() if is_new_key else PublisherKey.load(options.key)
     text, signing_warnings = sign_template(template, key, name="the new license")
     warnings = [str(warning.message) for warning in caught]
-    warnings += [*_find_argument_warnings(options), *signing_warnings]
+    if options.key is None:
+        warnings.append(
+            "without --key, the license is signed with a temporary key. Applications that use"
+            " publisher_keys will reject it."
+        )
+    warnings += signing_warnings
     with ExitStack() as rollback:
         if is_new_key and options.key is not None:
             key.save(options.key)
@@ -229,26 +232,6 @@ def run(options: argparse.Namespace) -> int:
     return ExitCode.OK
 
 
-def _get_expiry(options: argparse.Namespace) -> date | None:
-    """Return the last ``--expires`` date, or None for a perpetual license."""
-    return options.expires[-1] if options.expires else None
-
-
-def _find_argument_warnings(options: argparse.Namespace) -> Iterator[str]:
-    """Yield warnings about options that are valid but probably mistaken."""
-    if options.key is None:
-        yield (
-            "without --key, the license is signed with a temporary key. Applications that use"
-            " publisher_keys will reject it."
-        )
-    for flag, values in (("--expires", options.expires), ("--version", options.version)):
-        if len(set(values or ())) > 1:
-            yield (
-                f"{flag} is repeated; the last value ({values[-1] or 'permanent'}) applies to all"
-                " features. To use different values, create a second file or use `license sign`."
-            )
-
-
 def _format_trial(options: argparse.Namespace) -> str:
     """Return the unsigned text of a trial license, rejecting options that need a server."""
     for flag, dest in _SERVER_ONLY_FLAGS.items():
@@ -262,9 +245,9 @@ def _format_trial(options: argparse.Namespace) -> str:
     features = [
         Feature(
             name,
-            version=options.version[-1] if options.version else "1.0",
+            version=options.version,
             starts=options.starts,
-            expires=_get_expiry(options),
+            expires=options.expires,
             vendor_string=options.vendor_string,
             trial_days=options.trial_days,
             trial_id=options.trial_id,
@@ -278,9 +261,7 @@ def _format_floating_license(options: argparse.Namespace) -> str:
     """Return the unsigned text of a floating license: its SERVER, VENDOR and feature lines."""
     if options.trial_id is not None:
         options.parser.error("--trial-id requires --trial-days")
-    last_day = _get_expiry(options)
-    expires = format_date(last_day) if last_day else "permanent"
-    version = options.version[-1] if options.version else "1.0"
+    expires = format_date(options.expires) if options.expires else "permanent"
     kind = "INCREMENT" if options.add else "FEATURE"
     lines = _format_requests(options) if options.requests else _format_server_lines(options)
     if options.primary_is_master:
@@ -290,7 +271,7 @@ def _format_floating_license(options: argparse.Namespace) -> str:
     lines.append(f"VENDOR {options.vendor}")
     for feature in options.features:
         name, _, seats = feature.partition("=")
-        lines.append(f"{kind} {name} {options.vendor} {version} {expires} {seats}")
+        lines.append(f"{kind} {name} {options.vendor} {options.version} {expires} {seats}")
         # If the count is missing, omit the keywords so that none is reported as an invalid count.
         if seats:
             lines[-1] += "".join(f" {keyword}" for keyword in _list_keywords(options))

@@ -56,6 +56,12 @@ def test_every_single_value_flag_warns_and_keeps_last_value(build):
         ("redirect d --to x --re a.csv --report b.csv", "--report", "a.csv"),
         ("redirect d --to x --verify --verify=master", "--verify", "the earlier one"),
         ("license new f --feature A=1 --dup-group U --dup-group SITE", "--dup-group", "U"),
+        ("license new f --feature A=1 --version 1 --version 2", "--version", "1"),
+        (
+            "license new f --feature A=1 --expires permanent --expires 2090-01-01",
+            "--expires",
+            "permanent",
+        ),
         ("borrow F --for=3d --fo 3d --for 1h", "--for", "3d"),
         ("borrow --return A --return B", "--return", "A"),
         ("status --watch 5 --watch", "--watch", "5"),

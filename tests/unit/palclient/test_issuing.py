@@ -215,8 +215,8 @@ def test_license_new_add_writes_increment_line_for_requesting_server(workdir, ca
     "flags, message",
     [
         ("", "without --key"),
-        ("--key key.pem --expires 2090-01-01 --expires 2091-01-01", "last value (2091-01-01)"),
-        ("--key key.pem --version 1 --version 2", "--version is repeated"),
+        ("--key key.pem --expires 2090-01-01 --expires 2091-01-01", "2090-01-01 is ignored"),
+        ("--key key.pem --version 1 --version 2", "--version was given more than once"),
         ("--key key.pem --feature CAM=2", "CAM has no effect"),
     ],
 )
