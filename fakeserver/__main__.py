@@ -21,7 +21,7 @@ from fakeserver.model.errors import EXIT_REJECTED, FakeTriadError
 from fakeserver.runtime.main import run_node
 from fakeserver.runtime.signals import on_termination, wait_for_stop
 from palclient.errors import ConfigError
-from palclient.flags import RepeatedFlagDetector
+from palclient.flags import RepeatedFlagDetector, print_input_warning
 from palserver.model.addresses import format_server_name
 from palserver.model.roles import ROLES
 
@@ -32,7 +32,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     repeated = RepeatedFlagDetector(parser)
     options = parser.parse_args(arguments)
     for warning in repeated.list_warnings():
-        print(f"warning: {warning}", file=sys.stderr)
+        print_input_warning(f"warning: {warning}")
     try:
         _print_warnings(options)
         require_packages()

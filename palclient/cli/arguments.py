@@ -9,7 +9,7 @@ from contextlib import contextmanager, redirect_stderr
 from io import StringIO
 
 from palclient.cli.output import print_error_json, print_json, print_message
-from palclient.flags import RepeatedFlagDetector
+from palclient.flags import RepeatedFlagDetector, print_input_warning
 from palclient.secrecy import hide_secrets
 
 _MAX_SECONDS = 3600
@@ -60,10 +60,6 @@ def parse_arguments(parser: argparse.ArgumentParser, argv: list[str]) -> argpars
                 # `parse_args` would show the usage of the whole program.
                 command_parser = getattr(options, "parser", parser)
                 command_parser.error(f"unrecognized arguments: {' '.join(unknown)}")
-            for warning in repeated_flags.list_warnings():
-                print(f"warning: {warning}", file=messages)
-            options.argument_names = repeated_flags.list_names()
-            return options
     except SystemExit as system_exit:
         if system_exit.code and "--json" in argv:
             message = messages.getvalue().rpartition("error: ")[2].strip()
@@ -79,6 +75,10 @@ def parse_arguments(parser: argparse.ArgumentParser, argv: list[str]) -> argpars
     finally:
         if messages.getvalue():
             print_message(messages.getvalue().removesuffix("\n"))
+    for warning in repeated_flags.list_warnings():
+        print_input_warning(f"warning: {warning}")
+    options.argument_names = repeated_flags.list_names()
+    return options
 
 
 def file_name(text: str) -> str:

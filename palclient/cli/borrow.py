@@ -11,6 +11,7 @@ from palclient.cli.arguments import add_server_arguments, duration, seconds
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_json, print_message, print_result, print_table
 from palclient.errors import CheckoutDenied, CheckoutTimeout, NoQuorum, ProtocolError
+from palclient.flags import print_input_warning
 from palclient.models import BorrowedSeat, FeatureUsage
 from palclient.text.excerpt import escape_unprintable
 
@@ -171,7 +172,7 @@ def _fetch_feature_usage(client: Client, feature: str) -> FeatureUsage | None:
 
 
 def _print_warning(message: str) -> None:
-    print_message(escape_unprintable(f"Warning: {message}"))
+    print_input_warning(escape_unprintable(f"Warning: {message}"))
 
 
 def _warn_if_already_borrowed(new_seat: BorrowedSeat, seats: tuple[BorrowedSeat, ...]) -> None:

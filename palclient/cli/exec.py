@@ -19,6 +19,7 @@ from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_message
 from palclient.errors import explain
 from palclient.events import Event, Lost, Reacquired, Waiting
+from palclient.flags import print_input_warning
 from palclient.platforms.console import call_at_session_end
 from palclient.platforms.processes import (
     ProcessTree,
@@ -166,12 +167,11 @@ def _warn_about_trailing_flags(argument_names: list[str]) -> None:
     """Warn about our flags after the program's name, which were probably meant for the program."""
     flags = dict.fromkeys(argument_names[argument_names.index("command") + 1 :])
     if flags:
-        with suppress(OSError):  # An unwritable log must not stop the job.
-            print_message(
-                f"warning: palclient uses {', '.join(flags)} instead of passing"
-                f" {'them' if len(flags) > 1 else 'it'} to the program. Put palclient's flags"
-                " first, then --, then the program and its flags."
-            )
+        print_input_warning(
+            f"warning: palclient uses {', '.join(flags)} instead of passing"
+            f" {'them' if len(flags) > 1 else 'it'} to the program. Put palclient's flags"
+            " first, then --, then the program and its flags."
+        )
 
 
 def _make_outage_listener(feature: str) -> Callable[[float], None]:

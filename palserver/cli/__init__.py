@@ -23,7 +23,7 @@ from pathlib import Path
 
 from palclient import __version__
 from palclient.errors import ConfigError, PalError
-from palclient.flags import RepeatedFlagDetector
+from palclient.flags import RepeatedFlagDetector, print_input_warning
 from palserver.cli import (
     check,
     etcd_certificates,
@@ -108,7 +108,7 @@ def _parse_args(argv: Sequence[str]) -> argparse.Namespace:
     arguments = parser.parse_args(argv)
     arguments.overridden = list(repeated.overridden())
     for warning in repeated.list_warnings():
-        print(f"Warning: {warning}", file=sys.stderr)
+        print_input_warning(f"Warning: {warning}")
     return arguments
 
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import argparse
 import os
-import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from palclient.errors import ConfigError, PalError
+from palclient.flags import print_input_warning
 from palclient.secrecy import hide_secrets
 from palserver import clock
 from palserver.cli import run
@@ -29,7 +29,7 @@ from palserver.state_dir.admin_channel import send_command
 
 def warn(text: str) -> None:
     """Print a warning to standard error, with secrets redacted."""
-    print(f"Warning: {hide_secrets(text)}", file=sys.stderr)
+    print_input_warning(f"Warning: {text}")
 
 
 def print_config_warnings(files: LoadedConfigFiles) -> None:

@@ -15,6 +15,7 @@ from palclient.cli.license.arguments import parse_day, parse_public_key
 from palclient.cli.license.summary import get_today
 from palclient.cli.output import pluralize, print_json, print_message, print_result
 from palclient.errors import ConfigError
+from palclient.flags import print_input_warning
 from palclient.licenses.active_lines import check_expiring_lines
 from palclient.licenses.file.checks import check_servername
 from palclient.licenses.file.joining import OTHER_SERVERS, join_licenses
@@ -185,7 +186,7 @@ def _check_licenses(
     today = _get_check_date(options)
     publisher = read_key(options.key).public if options.key else options.publisher_key
     if options.publisher_key not in (None, publisher):
-        print_message(
+        print_input_warning(
             "warning: --publisher-key is ignored, because --key names a different key. To check"
             " the signatures against --publisher-key, omit --key."
         )

@@ -61,6 +61,7 @@ from palclient.cli.redirect.overview import (
 from palclient.cli.redirect.path_lists import read_path_list
 from palclient.cli.redirect.triad_warning import warn_about_replaced_triads
 from palclient.errors import ConfigError, TriadUnavailable, explain
+from palclient.flags import print_input_warning
 from palclient.formats.registry_names import format_reg_file, is_value_path
 from palclient.formats.search_path import find_server_entries
 from palclient.formats.servername import parse_servername
@@ -217,7 +218,7 @@ def _warn_about_selection(plan: RedirectPlan, options: argparse.Namespace) -> li
             " never failed. To retry only the failures, omit PATH and --list."
         )
     # Prefer standard output, because Intune treats standard error as a failure.
-    print_line = print_message if options.json or options.dry_run else print_result
+    print_line = print_input_warning if options.json or options.dry_run else print_result
     for warning in warnings:
         print_line(f"warning: {warning}")
     return warnings

@@ -1,6 +1,10 @@
 """Every command warns about a flag that is repeated with another value."""
 
 import argparse
+import os
+import subprocess
+import sys
+from contextlib import redirect_stderr
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -92,6 +96,29 @@ def test_palserver_warns_about_all_flags_but_passes_on_only_paths(capsys):
     arguments = server_cli._parse_args("run --ttl 60 --ttl 90 --options a --options b".split())
     assert "so 60 is ignored" in capsys.readouterr().err
     assert arguments.overridden == [("--options", Path("a").absolute())]
+
+
+def test_warning_stays_out_of_stdout_if_stderr_is_closed(capsys):
+    with redirect_stderr(None):
+        server_cli._parse_args("events --json --last 1 --last 2".split())
+    assert capsys.readouterr().out == ""
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="Linux only: /dev/full")
+def test_exit_code_stays_if_warning_cannot_be_written(tmp_path):
+    ini = tmp_path / "palclient.ini"
+    ini.write_text("[License]\nSERVERNAME=1@old\n")
+    flags = "--to 1@default --to 1@new --from-host 2@old --check --json".split()
+    with Path("/dev/full").open("wb") as full_device:
+        result = subprocess.run(
+            [sys.executable, "-m", "palclient", "redirect", ini, *flags],
+            stderr=full_device,
+            env=os.environ | {"PYTHONUNBUFFERED": ""},
+            check=False,
+            timeout=60,
+        )
+    assert result.returncode == 3  # The file needs a change.
 
 
 def test_fakeserver_prints_warning(monkeypatch, capsys):
