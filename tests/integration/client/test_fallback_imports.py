@@ -58,7 +58,7 @@ def run_in_outage(tmp_path):
         yield run
 
 
-@pytest.mark.long
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("source", ["borrowed", "trial"])
 def test_outage_imports_nothing(run_in_outage, source):
     script = """
@@ -72,7 +72,7 @@ print(lease.valid, [name for name in set(sys.modules) - loaded if name.startswit
     assert run_in_outage(script, source) == "True []"
 
 
-@pytest.mark.long
+@pytest.mark.long(each_python=True)
 def test_hung_lazy_import_blocks_neither_lease_nor_exit(run_in_outage):
     """The module is missing if borrowing was only licensed after the checkout."""
     script = """
@@ -134,7 +134,7 @@ def test_failed_imports_do_not_fail_checkout(client, imports):
     imports.local.assert_called_once()
 
 
-@pytest.mark.long
+@pytest.mark.long(each_python=True)
 def test_lease_is_renewed_during_import(client, imports):
     renewal_counts = []
 
