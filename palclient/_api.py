@@ -33,8 +33,11 @@ def checkout(
     """Check out ``count`` seats of ``feature`` and renew them until check-in.
 
     SERVERNAME is taken from ``servers``, from the INI file ``ini``, or from the default locations.
-    Checkouts in one process with the same settings share one client. Blocks for at most ``timeout``
-    plus ``wait`` seconds.
+    Checkouts in one process with the same settings share one client.
+
+    Normally blocks for no more than about ``timeout`` plus ``wait`` seconds. With ``timeout=0``, it
+    still waits several seconds for a server that does not respond. Files or packages on a hung
+    network share can also make it block longer.
 
     Args:
         feature: The name in the FEATURE line of the license file.
@@ -45,9 +48,9 @@ def checkout(
         app: The application whose configuration directories are searched; default ``palclient``.
         ini_names: The file names to search for; default ``Palisade_NetworkClient.ini`` and
             ``palclient.ini``.
-        timeout: Seconds to wait for a response from the master. 0 tries each node once. It also
-            limits each outage while the checkout is queued.
-        wait: Seconds to wait in the queue when the pool is full; None means no limit.
+        timeout: Seconds to wait for a response from the master. 0 tries each node once. A queued
+            checkout fails if the servers are down for longer than this.
+        wait: Seconds to wait in the queue if no seat is available; None means no limit.
         reacquire: ``"auto"`` reacquires a lost seat, ``"never"`` does not.
         on_event: Called with each lease event, in order, on a separate thread.
         publisher_keys: The publisher's public keys. Only servers licensed by that publisher are
@@ -127,8 +130,8 @@ def seat(
     ``with`` block drops one reference, and the seat is released 2 s after the last. A process pool
     therefore needs one seat per worker, regardless of the number of tasks.
 
-    See ``checkout`` for arguments and exceptions. ``timeout`` and the arguments after it apply only
-    to the call that performs the checkout.
+    See ``checkout`` for arguments and exceptions. Each call uses its own ``timeout`` and ``wait``.
+    The call that performs the checkout sets ``reacquire``, ``on_event``, ``offline`` and ``ttl``.
     """
     from palclient.client.shared_lease import share_lease
 

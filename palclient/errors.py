@@ -36,7 +36,8 @@ class PalError(Exception):
         message: What failed, without the advice.
         advice: What to do next; may be empty.
         code: The FLEXnet error number for the same problem, such as -4, or None.
-        retryable: Whether the same call may succeed later without a configuration change.
+        retryable: Whether this kind of problem is usually temporary. It is fixed for each class,
+            so it is also false for some calls that can succeed later.
         local_license: Why the checkout's ``license_file`` could not be used, or None.
     """
 

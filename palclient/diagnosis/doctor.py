@@ -97,7 +97,7 @@ def doctor(
     timeout: float = 5.0,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> Diagnosis:
-    """Diagnose the configuration, servers and checkout. Blocks for at most ``timeout`` seconds.
+    """Diagnose the configuration, servers and checkout. Takes up to about ``timeout`` seconds.
 
     Servers are located the same way as for ``checkout`` and ``Client``. One seat is checked out and
     immediately released.
