@@ -48,8 +48,7 @@ class Waiting(Value):
     of: int
     reason: str = field(default="", compare=False, repr=False)
     detail: str = field(default="", compare=False, repr=False)
-    # Selects the dialog's text, because ``reason`` does not say whether the pool is full.
-    _message_key: str = field(default="", compare=False, repr=False)
+    _private_slots = ("_message_key",)  # See `palclient.core.waiting_events`.
 
     def __reduce__(self) -> tuple[object, ...]:
         # Earlier releases cannot load a pickle with additional fields.
@@ -59,7 +58,7 @@ class Waiting(Value):
 
     def __setstate__(self, values: list[object]) -> None:
         """Load a pickle from the first release, which has only the first three fields."""
-        super().__setstate__([*values, "", "", ""])
+        super().__setstate__([*values, "", ""])
 
 
 class Suspect(Value):

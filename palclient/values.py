@@ -93,7 +93,8 @@ class FrozenValueMetaclass(type):
         slots = [key for key, hint in annotations.items() if not str(hint).startswith("ClassVar")]
         # Remove the defaults from the class body, where they would conflict with the slots.
         assigned = {key: namespace.pop(key) for key in slots if key in namespace}
-        new_class = super().__new__(cls, name, bases, {**namespace, "__slots__": tuple(slots)})
+        all_slots = (*slots, *namespace.get("_private_slots", ()))  # The latter are not fields.
+        new_class = super().__new__(cls, name, bases, {**namespace, "__slots__": all_slots})
 
         # Instances are frozen, so __init__ sets the fields through the slot descriptors.
         parent = bases[0] if bases else None

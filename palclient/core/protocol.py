@@ -26,6 +26,7 @@ from palclient.core.json_fields import (
     read_seconds,
     read_text,
 )
+from palclient.core.waiting_events import attach_message_key
 from palclient.errors import choose_message_key
 from palclient.events import Waiting
 from palclient.licenses.versions import version_key
@@ -118,14 +119,14 @@ class QueuedReply(Value):
 
     def to_event(self, lease_id: str) -> Waiting:
         """Build the event that reports this position, and the cause of the wait."""
-        return Waiting(
+        event = Waiting(
             lease_id=lease_id,
             position=self.position,
             of=self.of,
             reason=self.denial.name if self.denial else "",
             detail=self.denial.description if self.denial else "",
-            _message_key=self.denial.message_key if self.denial else "",
         )
+        return attach_message_key(event, self.denial.message_key) if self.denial else event
 
 
 class RenewReply(Value):

@@ -30,6 +30,7 @@ from palclient.core.source_policy import (
     choose_source,
     classify_error,
 )
+from palclient.core.waiting_events import copy_for_lease
 from palclient.directories import has_borrowed_files
 from palclient.errors import LocalLicenseRefused, PalError, SeatsTaken
 from palclient.events import Listener, Waiting
@@ -528,7 +529,7 @@ class CheckoutOperation(LicenseSourceSelector, Generic[NewLease]):
         return (yield from send())
 
     def _on_waiting(self, event: Waiting) -> None:
-        self.lease_context.session.leases.emit(replace(event, lease_id=self._lease_id))
+        self.lease_context.session.leases.emit(copy_for_lease(event, self._lease_id))
 
 
 def _reconcile_borrowed(session: ClusterSession, feature: str, policy: RetryPolicy) -> Flow[bool]:

@@ -30,6 +30,7 @@ from palclient.core.lease_states import LeasePhase
 from palclient.core.lease_table import CLAIM_LEAD_TIME_S, LeaseRecord, is_same_seat
 from palclient.core.redirect_policy import RedirectAction, RedirectTrigger, decide_redirect
 from palclient.core.source_policy import LicenseSource, classify_error
+from palclient.core.waiting_events import copy_for_lease
 from palclient.directories import has_borrowed_files
 from palclient.errors import (
     CheckoutTimeout,
@@ -212,7 +213,7 @@ class _ServerSeatSwitcher(_LicenseSourceSwitcher):
         def on_waiting(event: Waiting) -> None:
             if has_seat():  # Raise to leave the queue. The error is caught below.
                 raise PalError(f"{original_grant.feature}: the lease already has its seats.")
-            target.leases.emit(replace(event, lease_id=record.id))
+            target.leases.emit(copy_for_lease(event, record.id))
 
         transfer = SeatTransfer(record, target, is_needed, keep_id=is_reclaiming)
         try:

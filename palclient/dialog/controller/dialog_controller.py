@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Self
 
 from palclient.client.lease import Lease
+from palclient.core.waiting_events import get_message_key
 from palclient.dialog.controller.background import BackgroundActionRunner, BackgroundCallManager
 from palclient.dialog.controller.borrowing import BorrowController
 from palclient.dialog.controller.checkout import CheckoutController
@@ -368,7 +369,7 @@ class DialogController:
             suggested_servers=self._server_form.draft,
             error=self._checkout.error,
             queue_position=waiting,
-            wait_message_key=waiting._message_key if waiting else "",  # noqa: SLF001
+            wait_message_key=get_message_key(waiting) if waiting else "",
             holders=self._checkout.holders,
             lease_snapshot=self._observer.lease_snapshot,
             site_has_feature=self._observer.site_has_feature,

@@ -2,6 +2,7 @@
 
 import logging
 import pickle
+from dataclasses import asdict
 from types import SimpleNamespace
 
 import pytest
@@ -12,6 +13,7 @@ from palclient.client.sessions.event_log import EventLogger
 from palclient.core.checkout import QueuePoller
 from palclient.core.error_messages import ADVICE, make_denial_error
 from palclient.core.protocol import CheckoutRequest, decode
+from palclient.core.waiting_events import copy_for_lease, get_message_key
 from palclient.models import Holder
 from tests.support.simulated.scripted_triad import make_http_response, problem_body, sender_fields
 
@@ -64,6 +66,12 @@ def test_cause_is_neither_compared_nor_pickled():
     assert event == Waiting(lease_id="a", position=1, of=2)
     assert pickle.loads(pickle.dumps(event)) == event  # noqa: S301
     assert b"reason" not in pickle.dumps(event)
+
+
+def test_message_key_is_copied_but_is_not_a_field():
+    event = copy_for_lease(queued(TOO_FEW).to_event("a"), "b")
+    assert (event.lease_id, get_message_key(event)) == ("b", "too-few-free")
+    assert list(asdict(event)) == ["lease_id", "position", "of", "reason", "detail"]
 
 
 def test_changed_cause_is_reported_immediately():
