@@ -481,8 +481,10 @@ class SeatAllocator:
             f"{in_use} of {total} seats of {feature!r}{qualifier} are in use"
             f" (seats requested: {request.count}, checkouts queued: {self.queue.length(feature)})."
         )
+        # The debug log shows only the title, whose default says that all seats are taken.
+        fields = {"title": "Too few seats are available"} if in_use < total else {}
         return self._retryable_error(
-            "seats-taken", detail, feature=feature, in_use=in_use, total=total
+            "seats-taken", detail, feature=feature, in_use=in_use, total=total, **fields
         )
 
     def _check_reservations(

@@ -26,6 +26,16 @@ def test_queued_reply_and_event_name_max_rule():
     )
 
 
+@pytest.mark.parametrize(
+    "held, title", [(10, "All seats are taken"), (7, "Too few seats are available")]
+)
+def test_title_and_log_call_only_full_pool_full(held, title):
+    master = DispatcherHarness(TEN_SEATS)
+    master.checkout("held", count=held)
+    assert master.checkout("denied", count=4) == "seats-taken"
+    assert master.last_response["title"] == master.usage_events[-1].reason == title
+
+
 def test_queued_reply_names_full_suite():
     master = DispatcherHarness(SUITE)
     master.checkout("held", feature="B", count=10)
