@@ -53,7 +53,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="S",
         type=number_of_seconds,
         default=0.0,
-        help="seconds to queue if all seats are in use, or inf for no limit (default 0)",
+        help="seconds to queue if no seat is available, or inf for no limit (default 0)",
     )
     parser.add_argument(
         "--timeout",
