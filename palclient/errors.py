@@ -216,6 +216,8 @@ class SeatsTaken(CheckoutDenied):
     """
 
     retryable = True
+    in_use: int | None = None
+    total: int | None = None
     # The cause of a wait that timed out, whose ``reason`` is always "seats-taken".
     _wait_message_key = ""
 
