@@ -21,7 +21,8 @@ from fakeserver.model.errors import EXIT_REJECTED, FakeTriadError
 from fakeserver.runtime.main import run_node
 from fakeserver.runtime.signals import on_termination, wait_for_stop
 from palclient.errors import ConfigError
-from palclient.flags import RepeatedFlagDetector, print_input_warning
+from palclient.flags import RepeatedFlagDetector
+from palclient.logs import print_input_warning
 from palserver.model.addresses import format_server_name
 from palserver.model.roles import ROLES
 

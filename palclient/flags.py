@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import argparse
-import atexit
 import re
-import sys
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
@@ -83,17 +81,6 @@ class RepeatedFlagDetector:
             if isinstance(action, argparse._SubParsersAction):  # noqa: SLF001
                 for command in set(action.choices.values()):
                     self._instrument(command)
-
-
-def print_input_warning(line: str) -> None:
-    """Print a line to stderr, without failing the command if stderr is closed or unwritable."""
-    if sys.stderr is None:  # `print` would use stdout instead.
-        return
-    try:
-        print(hide_secrets(line), file=sys.stderr, flush=True)  # noqa: T201
-    except OSError:
-        # The line stays buffered, and a failed flush at exit would change the exit code to 120.
-        atexit.register(setattr, sys, "stderr", None)
 
 
 def _get_name(action: argparse.Action) -> str:

@@ -7,6 +7,7 @@ level are written to standard error, unless the application already does so.
 
 from __future__ import annotations
 
+import atexit
 import os
 import sys
 from _thread import get_ident
@@ -227,6 +228,18 @@ def _is_silenced() -> bool:
     is_enabled = logger.propagate and _is_enabled(logger, LEVELS["warning"])
     # Any root handler here is a NullHandler, which the application added to suppress output.
     return bool(logging.root.handlers) or not is_enabled
+
+
+def print_input_warning(line: str) -> None:
+    """Print a command's warning, without failing the command if stderr is closed or unwritable."""
+    if sys.stderr is None:
+        return
+    try:
+        sys.stderr.write(f"{hide_secrets(line)}\n")
+        sys.stderr.flush()
+    except OSError:
+        # The line stays buffered, and a failed flush at exit would change the exit code to 120.
+        atexit.register(setattr, sys, "stderr", None)
 
 
 def _write_stderr(line: str) -> None:

@@ -9,7 +9,8 @@ from contextlib import contextmanager, redirect_stderr
 from io import StringIO
 
 from palclient.cli.output import print_error_json, print_json, print_message
-from palclient.flags import RepeatedFlagDetector, print_input_warning
+from palclient.flags import RepeatedFlagDetector
+from palclient.logs import print_input_warning
 from palclient.secrecy import hide_secrets
 
 _MAX_SECONDS = 3600

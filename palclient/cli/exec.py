@@ -19,7 +19,7 @@ from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_message
 from palclient.errors import explain
 from palclient.events import Event, Lost, Reacquired, Waiting
-from palclient.flags import print_input_warning
+from palclient.logs import print_input_warning
 from palclient.platforms.console import call_at_session_end
 from palclient.platforms.processes import (
     ProcessTree,

@@ -23,7 +23,8 @@ from pathlib import Path
 
 from palclient import __version__
 from palclient.errors import ConfigError, PalError
-from palclient.flags import RepeatedFlagDetector, print_input_warning
+from palclient.flags import RepeatedFlagDetector
+from palclient.logs import print_input_warning
 from palserver.cli import (
     check,
     etcd_certificates,

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from palclient.errors import ConfigError, PalError
-from palclient.flags import print_input_warning
+from palclient.logs import print_input_warning
 from palclient.secrecy import hide_secrets
 from palserver import clock
 from palserver.cli import run

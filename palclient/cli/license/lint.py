@@ -15,7 +15,6 @@ from palclient.cli.license.arguments import parse_day, parse_public_key
 from palclient.cli.license.summary import get_today
 from palclient.cli.output import pluralize, print_json, print_message, print_result
 from palclient.errors import ConfigError
-from palclient.flags import print_input_warning
 from palclient.licenses.active_lines import check_expiring_lines
 from palclient.licenses.file.checks import check_servername
 from palclient.licenses.file.joining import OTHER_SERVERS, join_licenses
@@ -41,6 +40,7 @@ from palclient.licenses.validation import (
     validate_files,
     validate_options,
 )
+from palclient.logs import print_input_warning
 from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token, format_diagnostic
 
 

@@ -61,10 +61,10 @@ from palclient.cli.redirect.overview import (
 from palclient.cli.redirect.path_lists import read_path_list
 from palclient.cli.redirect.triad_warning import warn_about_replaced_triads
 from palclient.errors import ConfigError, TriadUnavailable, explain
-from palclient.flags import print_input_warning
 from palclient.formats.registry_names import format_reg_file, is_value_path
 from palclient.formats.search_path import find_server_entries
 from palclient.formats.servername import parse_servername
+from palclient.logs import print_input_warning
 from palclient.redirect.apply import check_readable
 from palclient.redirect.file_batches import BatchLimits
 from palclient.redirect.host_warnings import warn_about_host_filters
