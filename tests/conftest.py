@@ -26,7 +26,7 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 background_guard.install()
 limit_event_loop_sleep_on_wine()
 
-EXTRA_WORKERS = 1 if os.environ.get("CI") else 3
+EXTRA_WORKERS = 1 if os.environ.get("CI") else 2
 """Number of workers beyond the number of cores; tests with processes wait half of the time.
 
 CI has fewer: on its shared machines they would starve the heartbeats of the fake triads.

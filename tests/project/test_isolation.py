@@ -85,6 +85,7 @@ def test_module_scoped_fixture_is_recreated_after_failure(tmp_path):
     assert "1 failed, 2 passed" in run_pytest(tmp_path, SHARED_FIXTURE_TESTS)
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.skipif(sys.platform != "linux", reason="needs separate state and config directories")
 def test_each_test_module_gets_empty_user_directories(tmp_path):
     """Both modules create the user's state and config directories, and fail if they exist."""
@@ -100,6 +101,7 @@ def test_children_do_not_inherit_nohup(tmp_path):
     assert "1 passed" in run_pytest(tmp_path, SIGHUP_TEST, "nohup")
 
 
+@pytest.mark.long(each_python=True)
 def test_suite_leaves_no_files_in_real_home_directory(tmp_path):
     """The inner test writes to every user directory. Its temporary home must be deleted too."""
     (home := tmp_path / "home").mkdir()

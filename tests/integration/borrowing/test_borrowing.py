@@ -170,6 +170,7 @@ def test_offline_option_selects_between_server_and_borrowed_seat(
             client.checkout("X", offline="yes")
 
 
+@pytest.mark.long(each_python=True)
 def test_fallback_to_borrowed_seat_returns_grant_whose_response_was_lost() -> None:
     """The server grants a checkout, but the response is lost, so the client uses its borrowed seat.
 

@@ -159,6 +159,7 @@ FAULTS: dict[str, tuple[FaultInjector, str, str]] = {
 }
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("fault", FAULTS)
 def test_first_failed_check_identifies_injected_fault(
     fault: str, triad: FakeTriad, monkeypatch: pytest.MonkeyPatch

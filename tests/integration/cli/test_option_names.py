@@ -8,6 +8,7 @@ import sys
 import pytest
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize(
     "command_line, expected",
     [

@@ -525,6 +525,7 @@ def test_ctrl_c_inside_with_block_checks_in_seat(shared_triad: FakeTriad, ini: P
     assert "Warning" not in child.stderr
 
 
+@pytest.mark.long(each_python=True)
 @needs_signals
 def test_ctrl_c_while_queued_leaves_queue(shared_triad: FakeTriad, ini: Path) -> None:
     """LONELY has one seat, so the child queues. It must not get the seat after its exit."""
@@ -582,6 +583,7 @@ def _is_complete_response(response: bytes) -> bool:
     return len(body) >= int(content_length[1])
 
 
+@pytest.mark.long(each_python=True)
 @needs_signals
 def test_ctrl_c_before_grant_arrives_checks_in_seat(shared_triad: FakeTriad) -> None:
     """The server grants the seat, but its response is lost. The child catches the Ctrl-C."""
@@ -715,6 +717,7 @@ sys.stdin.readline()
 """
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize(
     "program",
     [
@@ -1050,6 +1053,7 @@ del lease
 """
 
 
+@pytest.mark.long(each_python=True)
 def test_lease_finalizer_is_silent_after_module_globals_are_cleared() -> None:
     """Some frozen executables clear all modules at exit, before the last objects are finalized."""
     with (

@@ -27,6 +27,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize(
     "listener, warning_count",
     [

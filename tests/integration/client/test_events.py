@@ -146,6 +146,7 @@ def test_client_wide_event_reaches_listener_of_several_leases_once() -> None:
     assert [len(recorder.events) for recorder in (via_method, via_call, via_client)] == [5, 5, 13]
 
 
+@pytest.mark.long(each_python=True)
 def test_blocked_listener_delays_neither_calls_nor_renewals() -> None:
     unblock = threading.Event()
     with run_stub_master(ttl_s=b"0.6") as (stub_master, servername):
@@ -534,6 +535,7 @@ def test_palclient_log_variable_does_not_duplicate_lines_on_stderr(
     assert child.stderr.count("PUT /v1/checkouts/") == 1
 
 
+@pytest.mark.long(each_python=True)
 def test_failing_log_handler_is_reported_and_renewals_continue(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

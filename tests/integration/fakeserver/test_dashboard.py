@@ -350,6 +350,7 @@ def test_triad_wide_fault_can_be_healed_for_one_feature(triad: FakeTriad, contro
     assert expired_features == ["a/b <i>&"] * 3
 
 
+@pytest.mark.long(each_python=True)
 def test_holder_list_is_paginated_and_filtered_by_feature(
     triad: FakeTriad, control: Control
 ) -> None:

@@ -303,6 +303,7 @@ def unequal_licenses(tmp_path: Path) -> tuple[Path, Path]:
     return two_seats, five_seats
 
 
+@pytest.mark.long(each_python=True)
 def test_usage_counts_all_holders_after_failover_to_smaller_license(
     unequal_licenses: tuple[Path, Path],
 ) -> None:

@@ -92,6 +92,7 @@ def test_sees_original_value():
 """
 
 
+@pytest.mark.long(each_python=True)
 def test_state_variable_is_restored_after_test_monkeypatches_it(tmp_path):
     """Both ``local_license`` and the first inner test set the state directory variable.
 

@@ -771,6 +771,7 @@ print("ended")
 """
 
 
+@pytest.mark.long(each_python=True)
 def test_hanging_renewal_does_not_block_exit_and_is_stored_as_unreachable(harness):
     harness.activate_key()
     arguments = json.dumps(harness.local_license.arguments, default=str)

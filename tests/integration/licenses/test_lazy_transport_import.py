@@ -137,6 +137,7 @@ report_imports(lease)
         assert is_local is False
 
 
+@pytest.mark.long(each_python=True)
 def test_transport_is_imported_when_trial_switches_to_server(local_license, tmp_path):
     local_license.write_trial("CAM", shipped=True)
     program = """

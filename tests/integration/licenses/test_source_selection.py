@@ -436,6 +436,7 @@ def test_refresh_moves_lease_to_newly_saved_server(
     assert [type(event) for event in events[1:]] == [Reacquired, Reacquired, palclient.Returned]
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.real
 def test_shared_seat_stays_shared_after_moving_from_trial_to_server(
     local_license, one_seat_server, monkeypatch
@@ -521,6 +522,7 @@ def test_switch_to_local_license_releases_floating_but_not_borrowed_seat(
     assert [seat.problem for seat in Client().borrowed()] == [""]
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.real
 def test_refresh_queues_for_full_pool_only_with_wait(local_license, one_seat_server):
     local_license.write_trial("CAM", shipped=True)

@@ -88,6 +88,7 @@ def test_key_rotation_keeps_leases_and_rejects_empty_key_file(server, keys_file)
     assert server.renews(checkout_id)
 
 
+@pytest.mark.long(each_python=True)
 def test_check_reread_and_events_report_changed_access_keys(server, keys_file):
     """The commands summarize how the key file differs from the keys that the server has loaded."""
     server.start("--access-keys", keys_file)

@@ -133,6 +133,7 @@ def test_repeated_denial_is_listed_immediately_with_latest_cause(server):
     assert other_user_denial["user"] == "dee"
 
 
+@pytest.mark.long(each_python=True)
 def test_events_command_lists_all_events_across_pages(server):
     server.start(clock_offset_s=0).checkout()
     assert len(read_events(server)) == 1
@@ -143,6 +144,7 @@ def test_events_command_lists_all_events_across_pages(server):
     assert [event["user"] for event in read_events(server)] == [*(row[3] for row in rows), "ann"]
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("is_newer", [False, True])
 def test_unusable_event_database_warns_without_blocking_checkouts(server, is_newer):
     """The database is either from a newer release (``is_newer``) or corrupt."""

@@ -60,6 +60,7 @@ def test_oversized_headers_bodies_and_pipelines_are_rejected(server):
         wait_until(lambda: is_closed(connection, STATUS_REQUEST * 1000), "the connection is closed")
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.skipif(os.name != "posix", reason="POSIX only: ulimit")
 def test_checkout_succeeds_when_idle_connections_exceed_descriptor_limit(server):
     """The server closes the excess connections and keeps the oldest ones."""

@@ -28,6 +28,7 @@ pytestmark = pytest.mark.real
 PROTECTED_PAGES = ("events", "usage", "usage.csv", "free", "reread")
 
 
+@pytest.mark.long(each_python=True)
 def test_login_is_possible_only_after_valid_password_is_set(server):
     """The console has no default password. Follow its setup through to the first login."""
     visitor = ConsoleClient(server.start())
@@ -87,6 +88,7 @@ def test_logout_expiry_and_password_change_invalidate_session(server, admin):
     assert admin.log_in().status == 401
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("content", ["", "[]", '{"version": 2}'])
 def test_corrupt_password_file_blocks_login_until_password_is_reset(server, admin, content):
     (server.state_dir / "password.json").write_text(content)
@@ -98,6 +100,7 @@ def test_corrupt_password_file_blocks_login_until_password_is_reset(server, admi
     assert admin.log_in().status == 303
 
 
+@pytest.mark.long(each_python=True)
 def test_login_without_tls_is_allowed_only_from_local_machine(server, admin):
     server.start("--alias", "lic.example", "--trusted-proxy", HOST)
     assert admin.log_in().status == 303
@@ -201,6 +204,7 @@ def test_console_rejects_cross_site_requests_and_invalid_csrf_tokens(server, adm
     assert admin.post("/console/free", same_origin_headers, **form).status == 200
 
 
+@pytest.mark.long(each_python=True)
 def test_concurrent_wrong_passwords_trigger_lockout_after_five_attempts(server, admin):
     server.start()
     with ThreadPoolExecutor(8) as pool:
@@ -254,6 +258,7 @@ def test_session_cookie_name_depends_on_port_in_url(server):
     assert [client.is_logged_in for client in clients] == [True, True]
 
 
+@pytest.mark.long(each_python=True)
 def test_lockout_of_one_address_does_not_affect_others(server, admin):
     server.start("--alias", "lic.example", "--trusted-proxy", HOST)
     proxy_headers = {"Host": "lic.example", "X_Forwarded_Proto": "https"}

@@ -128,6 +128,7 @@ def suspended_server(server, tmp_path):
         yield suspended_server
 
 
+@pytest.mark.long(each_python=True)
 def test_prober_finds_suspended_server_on_explicit_and_default_port(suspended_server, monkeypatch):
     """A suspended server has no usage report, but must still be matched by its feature, F."""
     monkeypatch.setattr(missing_servers, "DEFAULT_PORTS", [suspended_server.port])
@@ -137,6 +138,7 @@ def test_prober_finds_suspended_server_on_explicit_and_default_port(suspended_se
     assert run_prober(None, features=["G"]).suspended_standalone == set()
 
 
+@pytest.mark.long(each_python=True)
 def test_console_of_suspended_server_shows_cause_once(suspended_server):
     """The server is suspended because the one that it replaces is still running."""
     page = ConsoleClient(suspended_server).get_text()

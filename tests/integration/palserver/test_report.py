@@ -93,6 +93,7 @@ class ParsedHtml(HTMLParser):
         self.texts.add(data.strip())
 
 
+@pytest.mark.long(each_python=True)
 def test_report_escapes_user_and_feature_names_in_every_format(server, tmp_path):
     """Names come from clients and publishers, and must not become HTML or spreadsheet formulas."""
     users = ["<img src=x>&amp;", '=SUM(1;2),"x"', "Zoë 山田"]
@@ -139,6 +140,7 @@ def test_report_overwrites_only_earlier_reports(server, tmp_path):
         assert "not an earlier report" in result.stderr
 
 
+@pytest.mark.long(each_python=True)
 def test_report_until_excludes_later_days_from_user_totals(server):
     """The default user, ann, checks out on the first day. Three days later, ann and bob both do."""
     server.start(clock_offset_s=0).checkin(server.checkout().body["id"])
@@ -156,6 +158,7 @@ def test_report_until_excludes_later_days_from_user_totals(server):
     assert "is after --until" in result.stderr
 
 
+@pytest.mark.long(each_python=True)
 def test_report_in_several_formats_writes_all_files_or_none(server, tmp_path):
     server.start().checkout()
     csv_file = tmp_path / "a.csv"

@@ -137,6 +137,7 @@ def test_reread_without_holders_rejects_only_unusable_license(server, run_comman
     assert "Changed: G: from no seats to 1 seat (version 2.0, permanent)." in output
 
 
+@pytest.mark.long(each_python=True)
 def test_reread_rejects_certificate_that_would_lock_out_clients(server, run_command, tmp_path):
     authority = trustme.CA()
     cert_file = tmp_path / "tls.pem"

@@ -94,6 +94,7 @@ def test_service_rejects_executable_path_with_quote_or_backslash(directory, monk
     assert "Move it" in capsys.readouterr().err
 
 
+@pytest.mark.long(each_python=True)
 @needs_posix("units of systemd")
 @pytest.mark.usefixtures("unit_dir")
 @pytest.mark.usefixtures("plain_unit_program")
@@ -131,6 +132,7 @@ def test_service_accepts_domain_account_and_rejects_invalid_user_name(run_comman
     assert "letters, digits or" in run_command("service", "--user", "a b%n").output
 
 
+@pytest.mark.long(each_python=True)
 @needs_posix("units of systemd")
 @pytest.mark.usefixtures("plain_unit_program")
 def test_only_first_install_warns_of_occupied_port(server, unit_dir, capsys):

@@ -66,6 +66,7 @@ def test_install_warns_of_key_passed_as_alias_without_printing_it(server, run_cl
     assert key not in install_output + reinstall_output
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.usefixtures("systemctl")
 def test_reinstall_lists_settings_that_it_removes(server, run_cli):
     """A reinstall replaces all of the service's flags, so it must warn about omitted ones."""
@@ -101,6 +102,7 @@ def test_reinstall_lists_settings_that_it_removes(server, run_cli):
     assert all(text in output for text in (*removed_flags, "not as nobody")), output
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.usefixtures("systemctl")
 def test_reinstall_with_settings_file_keeps_account_and_state_dir(server, run_cli):
     keys_file = write_config_file(server, "keys.txt", "0123456789abcdef\n")
@@ -170,6 +172,7 @@ def test_reinstall_with_unusable_settings_leaves_service_untouched(
     assert {call.args[0] for call in systemctl.call_args_list} <= {"daemon-reload"}
 
 
+@pytest.mark.long(each_python=True)
 @needs_root
 @pytest.mark.usefixtures("systemctl")
 def test_reinstall_is_refused_if_new_account_cannot_read_server_key(server, run_cli):

@@ -57,6 +57,7 @@ def test_check_compares_against_settings_of_running_server(server, run_cli):
     assert "already in use" in output
 
 
+@pytest.mark.long(each_python=True)
 def test_check_warns_if_tls_change_would_lock_out_clients(server, run_cli):
     """``palserver check`` compares proposed TLS settings with those of the running server.
 
@@ -131,6 +132,7 @@ def test_commands_find_running_server_after_state_dir_is_edited(server, run_cli,
     assert "No palserver is running" in run_cli("reread", "--config", other_ini).output
 
 
+@pytest.mark.long(each_python=True)
 def test_check_and_reread_warn_when_state_dir_setting_changes(server, run_cli):
     """Editing ``state-dir`` does not move the data, so a restart would lose all checkouts."""
     settings = "[palserver]\nlicense = .\nstate-dir = {}\n"

@@ -199,6 +199,7 @@ def test_denial_mentions_ignored_license_line(server):
     assert server.checkout(feature="PART").problem == "not-served"
 
 
+@pytest.mark.long(each_python=True)
 def test_log_and_reread_count_only_currently_valid_seats(server):
     server.write_license(F="permanent 3", OLD="1-jan-2020 4", NEW="permanent 5 START=1-jan-2999")
     with server.license_file.open("a") as file:
@@ -210,6 +211,7 @@ def test_log_and_reread_count_only_currently_valid_seats(server):
     assert result["features"] == {"F": 3, "OLD": 0, "NEW": 0}
 
 
+@pytest.mark.long(each_python=True)
 def test_expiring_certificate_warns_until_reread_replaces_it(server, tmp_path, capsys):
     """The warning must reach the log, the status API and the CLI, and clear without a restart."""
     key_file, publisher_key = write_signed_license(server)

@@ -98,6 +98,7 @@ def test_lease_survives_server_restart(server, monkeypatch):
         assert lease.grant.seq == original_grant.seq
 
 
+@pytest.mark.long(each_python=True)
 def test_renewals_and_repeated_checkouts_do_not_write_to_disk(server):
     checkout_id = server.start().checkout().body["id"]
     # These commands flush the checkout's buffered history and events.
@@ -210,6 +211,7 @@ def test_restored_backup_keeps_seats_and_grant_sequence_increases(server, tmp_pa
     assert server.checkout().body["seq"] > last_grant["seq"]
 
 
+@pytest.mark.long(each_python=True)
 def test_grant_sequence_increases_after_rollback_to_snapshot(server, tmp_path):
     """Imitate rolling back a virtual machine by restoring an old copy of the state directory.
 

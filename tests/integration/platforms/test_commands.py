@@ -80,6 +80,7 @@ def start_solver(tmp_path):
         yield start_from_script
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize(
     "script",
     [
@@ -102,6 +103,7 @@ def test_terminate_tree_kills_descendant_that_ignores_signal(start_solver, scrip
         assert solver_output.read() in {b"", b"asked"}
 
 
+@pytest.mark.long(each_python=True)
 @skip_on_wine("no console carries Ctrl-Break")
 def test_terminate_tree_lets_descendant_save_after_its_shell_exits(start_solver):
     """The solver writes "asked" when it gets the signal, and ", saved" 0.3 s later."""
@@ -192,6 +194,7 @@ def test_quote_for_batch_doubles_trailing_backslash():
     assert quote_for_batch("C:\\data\\") == r'"C:\data\\"'
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize(
     "arguments", [["--print-completion", "bash"], ["license", "hostid", "--json"]]
 )

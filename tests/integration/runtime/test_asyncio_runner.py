@@ -506,6 +506,7 @@ def test_custom_transport_connect_error_becomes_unreachable_failure() -> None:
     assert outcome.detail == "unplugged"
 
 
+@pytest.mark.long(each_python=True)
 def test_request_with_earliest_deadline_times_out_first() -> None:
     """All requests of a flow share one timer, which must be set to the earliest deadline."""
 

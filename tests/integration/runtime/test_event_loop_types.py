@@ -131,6 +131,7 @@ def test_cancelled_checkout_leaks_no_seat_or_descriptor(
     run_on_loop(loop_factory, main())
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("loop_factory", LOOP_FACTORIES)
 def test_blocked_loop_does_not_delay_renewals(loop_factory: LoopFactory) -> None:
     """A separate thread renews leases."""
@@ -146,6 +147,7 @@ def test_blocked_loop_does_not_delay_renewals(loop_factory: LoopFactory) -> None
         run_on_loop(loop_factory, main())
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("loop_factory", LOOP_FACTORIES)
 def test_refusal_timeout_and_cancellation_work_on_every_loop_type(
     loop_factory: LoopFactory, caplog: pytest.LogCaptureFixture

@@ -314,6 +314,7 @@ def test_server_unlicensed_for_feature_cannot_extend_or_end_lease(renewal_result
         wait_until(lambda: client.counters.renewals > 0, "the licensed server renews the lease")
 
 
+@pytest.mark.long(each_python=True)
 def test_batch_renewal_extends_only_licensed_features() -> None:
     """X is removed from the server's license, while Y stays."""
     master = SigningStubMaster(make_license(second_feature="Y permanent 5"))

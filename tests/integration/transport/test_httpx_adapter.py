@@ -173,6 +173,7 @@ def test_unexpected_transport_exception_propagates_from_async_checkout() -> None
     asyncio.run(main())
 
 
+@pytest.mark.long(each_python=True)
 def test_unexpected_exception_during_renewal_is_logged_and_retried(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -179,6 +179,7 @@ def test_status_reports_standby_when_other_address_is_down(start_servers):
         assert client.status(timeout=TIMEOUT_S).nodes[0].state == "standby"
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("master", [None, never_responds], ids=["refused", "frozen"])
 @pytest.mark.parametrize("position", [0, 2])
 def test_unreachable_master_leads_to_long_poll_at_secondary(start_servers, master, position):

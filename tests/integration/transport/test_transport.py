@@ -138,6 +138,7 @@ SLOW_BEHAVIORS = [
 ]
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize(
     "behavior", SLOW_BEHAVIORS, ids=[behavior.__name__ for behavior in SLOW_BEHAVIORS]
 )
@@ -169,6 +170,7 @@ def test_refused_connection_reports_errno_and_unsent_request(
     assert "errno" in failure.detail
 
 
+@pytest.mark.long(each_python=True)
 @needs_linux
 @on_each_runner
 def test_connect_times_out_at_connect_deadline(
@@ -431,6 +433,7 @@ def test_trailing_bytes_do_not_corrupt_next_response(transport, trailing_bytes):
             assert expect_response(transport, make_request(server.port)).body == b'{"good":true}'
 
 
+@pytest.mark.long(each_python=True)
 def test_timeout_on_reused_connection_is_not_retried(
     transport: DefaultTransport,
 ) -> None:
@@ -515,6 +518,7 @@ def test_pending_request_does_not_block_another_on_same_thread(transport: Defaul
 # --- name resolution and connecting ---------------------------------------------------------------
 
 
+@pytest.mark.long(each_python=True)
 @on_each_runner
 def test_hanging_dns_lookup_times_out_at_connect_deadline() -> None:
     unblock = threading.Event()

@@ -141,6 +141,7 @@ def test_payment_on_last_paid_day_causes_no_prompt(user, shop):
     assert expiry == days_from_today(30)
 
 
+@pytest.mark.long(each_python=True)
 def test_expired_license_falls_back_to_trial_only_if_renewal_is_refused(user, shop, local_license):
     """The subscriber's 30-day license expires twice while the application is not in use."""
     local_license.write_trial("SKETCH", days=10, shipped=True)
@@ -161,6 +162,7 @@ def test_expired_license_falls_back_to_trial_only_if_renewal_is_refused(user, sh
     assert expiry == days_from_today(10)
 
 
+@pytest.mark.long(each_python=True)
 def test_fallback_to_trial_reports_unreachable_shop_and_offers_retry(user, local_license):
     local_license.write_trial("SKETCH", days=20, shipped=True)
     user.is_online = False
@@ -180,12 +182,14 @@ def test_subscription_covers_new_major_version_while_offline(user):
     assert expiry == days_from_today(30)
 
 
+@pytest.mark.long(each_python=True)
 def test_first_start_after_missed_payment_gets_rest_of_grace_period(user):
     """The subscription is paid for 60 days, followed by a 14-day grace period."""
     expiry = user.start_without_prompt(after_days=63)
     assert expiry == days_from_today(11)
 
 
+@pytest.mark.long(each_python=True)
 def test_shop_outage_prompts_only_near_expiry_without_purchase_button(user):
     """A subscriber who cannot reach the shop is offered a retry, not asked to buy again.
 
@@ -220,6 +224,7 @@ def test_expired_license_is_renewed_silently_at_startup(user):
     assert expiry == days_from_today(29)
 
 
+@pytest.mark.long(each_python=True)
 def test_blocked_key_is_reported_only_near_and_after_license_expiry(user, shop):
     """The installed license is valid for 30 more days."""
     shop.block(user.key)
@@ -229,6 +234,7 @@ def test_blocked_key_is_reported_only_near_and_after_license_expiry(user, shop):
     wait_for_page(user.start_app(after_days=5), PageKind.NO_LICENSE, "This key is no longer valid.")
 
 
+@pytest.mark.long(each_python=True)
 def test_unpaid_subscription_is_reported_only_near_and_after_expiry(user):
     """The subscription is paid for 60 days, followed by a 14-day grace period."""
     message = f"This key expired on {days_from_today(74)}."
@@ -251,6 +257,7 @@ def test_unpaid_subscription_is_reported_only_near_and_after_expiry(user):
     )
 
 
+@pytest.mark.long(each_python=True)
 def test_key_deactivated_in_dialog_can_be_activated_on_new_laptop(user):
     """The key allows one computer, so the old laptop must release its activation first."""
     with (
@@ -273,6 +280,7 @@ def test_key_deactivated_in_dialog_can_be_activated_on_new_laptop(user):
         assert lease.license_expires == days_from_today(30)
 
 
+@pytest.mark.long(each_python=True)
 def test_new_laptop_can_activate_once_old_laptop_license_expires(user, local_license):
     """The key allows one computer, and the old laptop's license is valid for 30 more days."""
     user.laptop = "new"
@@ -283,6 +291,7 @@ def test_new_laptop_can_activate_once_old_laptop_license_expires(user, local_lic
         assert lease.license_expires == days_from_today(30)
 
 
+@pytest.mark.long(each_python=True)
 def test_laptop_released_by_support_does_not_reactivate_itself(user, shop):
     """It keeps its 30-day license without renewing it, and a new laptop can use the key."""
     shop.release(user.key, computer_id())

@@ -211,6 +211,7 @@ def test_each_deletion_of_user_ini_gets_grace_period_and_warning(scenario, caplo
     assert caplog.text.count("is missing") == 2
 
 
+@pytest.mark.long(each_python=True)
 def test_lease_follows_second_redirect(scenario):
     lease = scenario.checkout()
     for _ in range(2):

@@ -408,6 +408,7 @@ def test_lease_keeps_position_during_wait_for_other_feature(site):
     assert site.scenario.events[-1] == Waiting(lease_id=lease.id, position=2, of=3)
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("interrupt", [BusySite.sleep, redirect])
 def test_refresh_keeps_position_of_lost_lease(site, interrupt):
     lease = site.lose_seat(site.checkout(), interrupt)
@@ -473,6 +474,7 @@ def test_loss_follows_changing_cause(site, is_idle):
     assert_cause("seats-taken", "2 of 2 seats")
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize(
     "options, cause", [("", "seats-taken"), ("RESERVE 1 F USER boss\n", "reserved")]
 )
@@ -490,6 +492,7 @@ def test_redirected_lease_reports_cause_instead_of_timeout(site, options, cause)
     assert "Timed out" not in error.advice
 
 
+@pytest.mark.long(each_python=True)
 def test_identical_redirected_leases_each_get_position(site):
     site.configure(2)
     site.checkout()

@@ -132,6 +132,7 @@ def test_job_follows_redirect_during_outage(scenario, run_job, redirect_s):
     assert job.took_s < redirect_s + 5
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.usefixtures("holder")
 def test_job_keeps_waiting_if_access_key_changes_during_outage(scenario, run_job):
     schedule_outage(scenario, 5, 60)

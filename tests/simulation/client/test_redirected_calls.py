@@ -210,6 +210,7 @@ def test_checkout_with_short_timeout_follows_redirect(scenario):
     assert new_server.seats_in_use() == 1
 
 
+@pytest.mark.long(each_python=True)
 def test_checkout_follows_at_most_three_redirects(app):
     """Every server denies the checkout, and the INI file points to yet another after each denial.
 
@@ -231,6 +232,7 @@ def test_checkout_follows_at_most_three_redirects(app):
     assert sum("DENIED" in server.read_debug_log() for server in new_servers) == 3
 
 
+@pytest.mark.long(each_python=True)
 def test_redirect_does_not_restart_queue_wait(app):
     """A queued checkout moves to another full server after 20 s. It must wait 40 s in total."""
 

@@ -164,6 +164,7 @@ def test_reactivated_idle_lease_queues_on_new_server(scenario):
         assert lease.valid
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("is_lost", [False, True])
 def test_seat_calls_share_one_lease_across_redirect(scenario, is_lost):
     def use_shared_seat():

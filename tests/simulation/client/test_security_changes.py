@@ -150,6 +150,7 @@ def test_checkout_returns_unconfirmed_seat_if_retry_is_unauthorized(scenario, mo
     assert scenario.old_server.seats_in_use() == 0
 
 
+@pytest.mark.long(each_python=True)
 def test_tls_failure_of_new_server_is_logged_once_and_named_in_errors(scenario, caplog):
     scenario.admin.secure_server()
     lease = scenario.checkout()

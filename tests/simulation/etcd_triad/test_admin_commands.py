@@ -345,6 +345,7 @@ def test_reread_skips_server_that_never_joined_only_with_quorum():
         assert FEATURE in execute(primary, "reread")["features"]
 
 
+@pytest.mark.long(each_python=True)
 def test_managed_etcd_restart_waits_for_reread_and_reread_for_restart(triad, monkeypatch):
     monkeypatch.setattr(commands, "restart_etcd_on_key_change", watch_keys := AsyncMock())
     monkeypatch.setattr(commands, "wait_for_etcd_restart", wait_for_restart := AsyncMock())

@@ -124,6 +124,7 @@ def test_triad_resumes_in_higher_term_once_standalone_member_stays_down():
         assert [get_term(peer) for peer in peers] == [term + 1] * 2
 
 
+@pytest.mark.long(each_python=True)
 def test_triad_remembers_term_of_standalone_member_across_restart():
     """Clients reject lower terms, so the triad must continue above the standalone server's."""
     with running_triad() as history:
@@ -145,6 +146,7 @@ def test_triad_remembers_term_of_standalone_member_across_restart():
         assert all(get_term(peer) > term for peer in peers)
 
 
+@pytest.mark.long(each_python=True)
 def test_master_regaining_quorum_probes_for_standalone_member_first(monkeypatch):
     """A master regains its quorum while another member serves alone. It must not serve as well.
 
@@ -171,6 +173,7 @@ def test_master_regaining_quorum_probes_for_standalone_member_first(monkeypatch)
         assert [get_status(server)["state"] for server in (master, tertiary)] == ["electing"] * 2
 
 
+@pytest.mark.long(each_python=True)
 def test_standalone_member_suspends_serving_triad_only_at_next_election():
     """A member is wiped and restarted as a single server. The current master only warns.
 
@@ -270,6 +273,7 @@ def test_restarted_peers_never_report_standalone_member_as_down():
         ] == [True]
 
 
+@pytest.mark.long(each_python=True)
 def test_check_reports_suspension_unless_license_drops_standalone_member(monkeypatch):
     """``palserver check`` reports a blocking problem while a member serves alone.
 

@@ -54,6 +54,7 @@ def test_stopped_etcd_member_causes_warning_and_ends_standby_state(index):
         assert readiness.MEMBER_NOT_VOTING_WARNING not in get_warnings(server)
 
 
+@pytest.mark.long(each_python=True)
 def test_quorum_loss_is_not_reported_as_local_member_failure():
     """Each machine runs an etcd member. No server may blame its own for a cluster-wide outage."""
     with running_triad() as history:
@@ -72,6 +73,7 @@ def test_quorum_loss_is_not_reported_as_local_member_failure():
         assert readiness.MEMBER_NOT_VOTING_WARNING not in get_warnings(history.nodes[2])
 
 
+@pytest.mark.long(each_python=True)
 def test_primary_fails_back_only_when_its_etcd_member_votes():
     """The preferred master must not take its role back while its machine's etcd member is down."""
     with running_triad(primary_is_master=True) as history:

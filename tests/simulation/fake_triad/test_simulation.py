@@ -182,6 +182,7 @@ def test_only_unreplicated_grants_are_over_issued() -> None:
     assert not is_over_issued(seed, "replicated")
 
 
+@pytest.mark.long(each_python=True)
 def test_same_seed_gives_same_history() -> None:
     first_run = cached_history(1, "mixed")
     second_run = run_history(1, PROFILES["mixed"])

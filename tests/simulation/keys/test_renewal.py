@@ -122,6 +122,7 @@ def test_renew_button_opens_renew_url_and_polls_every_minute(active_subscriber):
     assert request_intervals(active_subscriber) == [MINUTE_S] * 4
 
 
+@pytest.mark.long(each_python=True)
 def test_applications_share_15_minutes_of_polling_after_renew_button(active_subscriber):
     """Two applications are running, but the shop must get only one request per minute in total."""
     active_subscriber.fail_shop_requests(PAYMENT_DECLINED)
@@ -182,6 +183,7 @@ def test_time_limited_upgrade_keeps_perpetual_license_of_older_version(subscribe
     ]
 
 
+@pytest.mark.long(each_python=True)
 def test_refused_evaluation_key_is_dropped_without_affecting_paid_key(active_subscriber):
     """The 14-day evaluation key is dropped 90 days after its license expires, on day 105."""
     working_shop = active_subscriber.shop_handler

@@ -44,6 +44,7 @@ def test_lease_reclaims_seat_after_each_rollback(app, client_spec):
         site.wait(RECOVERY_TIME_S)
 
 
+@pytest.mark.long(each_python=True)
 @sync_and_async
 @pytest.mark.parametrize("call", ["checkout", "usage", "borrow"])
 def test_idle_client_succeeds_on_second_call_after_rollback(app, client_spec, call):
@@ -64,6 +65,7 @@ def test_idle_client_succeeds_on_second_call_after_rollback(app, client_spec, ca
     assert seats_in_use(app) == (call == "borrow")
 
 
+@pytest.mark.long(each_python=True)
 def test_borrowed_seat_stays_valid_and_can_be_returned_after_rollback(app):
     """The server reverts to a snapshot from before a borrow and an ordinary checkout."""
     borrowed_lease = app.hold_lease("sync keys", "F")

@@ -56,6 +56,7 @@ def test_checkout_recovers_after_dns_pointed_to_other_publishers_server(app, sit
     assert call_succeeds(app, "sync keys")
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("proxy", [None, 0])
 def test_checkout_follows_dns_change_while_old_server_keeps_denying(app, site, proxy):
     """The old server stays reachable over TLS, directly or by proxy, but its license has expired.
@@ -74,6 +75,7 @@ def test_checkout_follows_dns_change_while_old_server_keeps_denying(app, site, p
     assert call_succeeds(app, "sync")
 
 
+@pytest.mark.long(each_python=True)
 def test_redirect_loses_only_add_on_missing_from_new_server(app, site):
     add_on_lease = app.hold_lease("sync keys", "M")
     main_lease = app.hold_lease("sync keys", "F")
@@ -181,6 +183,7 @@ def test_unconfirmed_borrow_does_not_block_only_seat_of_replacement_server(app, 
     assert lease.grant.cluster == cluster_id(site, server=1)
 
 
+@pytest.mark.long(each_python=True)
 def test_refresh_returns_to_original_server_after_dns_change_is_reverted(app, site):
     """A lease from server 0 must be refreshable there after its client has used server 1."""
     site.add_unreachable_triad_members()

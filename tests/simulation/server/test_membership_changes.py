@@ -288,6 +288,7 @@ def assert_retired_machines_do_not_take_over(cluster, master):
     assert {*assert_safe_and_live(cluster)} & {*production}
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("procedure", PROCEDURES)
 def test_membership_change_leaves_one_master_in_any_step_order(procedure):
     """An administrator changes the set of licensed servers, doing the steps in any order.

@@ -27,6 +27,7 @@ sys.exit(main(["triad"]))
 """
 
 
+@pytest.mark.long(each_python=True)
 def test_sigterm_inside_wait_for_stop_does_not_deadlock() -> None:
     """The child runs ``palclient triad``, and sends itself SIGTERM from within ``wait_for_stop``.
 

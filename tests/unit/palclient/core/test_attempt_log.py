@@ -54,6 +54,7 @@ def test_log_drops_oldest_entries_when_all_outcomes_differ() -> None:
     ]
 
 
+@pytest.mark.long
 def test_error_after_15_minutes_of_retries_counts_every_request() -> None:
     triad: ScriptedTriad = make_triad(down(), down(), down())
     error = checkout_expecting_unavailable(triad, timeout_s=900.0)

@@ -509,6 +509,7 @@ OBSERVATIONS = st.lists(
 )
 
 
+@pytest.mark.long
 @given(OBSERVATIONS)
 def test_terms_never_decrease_and_disputed_master_is_never_used(
     observations: list[Observation],

@@ -123,6 +123,7 @@ VALID_JOURNAL = (
 )
 
 
+@pytest.mark.long(each_python=True)
 @given(
     st.integers(0, len(VALID_JOURNAL)),
     st.integers(0, 9),

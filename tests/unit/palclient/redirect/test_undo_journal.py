@@ -134,6 +134,7 @@ def test_rerun_continues_truncated_journal_and_undo_restores_all(
     ]
 
 
+@pytest.mark.long(each_python=True)
 def test_appending_to_journal_does_not_hold_earlier_changes_in_memory(
     tmp_path, monkeypatch
 ) -> None:

@@ -114,6 +114,7 @@ def test_remaining_tasks_are_abandoned_when_all_threads_hang(hang):
     assert [result.was_attempted for _, result in results] == [True] * 3 + [False] * 6
 
 
+@pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("threads_limit", [1, 3])
 def test_exited_threads_do_not_count_toward_thread_limit(hang, threads_limit):
     """Four tasks time out and then exit. The fifth, "z", must run despite the limit."""

@@ -442,6 +442,7 @@ def test_checked_in_id_can_be_reused_after_tombstone_expires(triad: InMemoryTria
     assert call_master(triad, CHECKOUT_A).status == 201
 
 
+@pytest.mark.long
 def test_tombstones_expire_without_timer_ticks(
     triad: InMemoryTriad, monkeypatch: pytest.MonkeyPatch
 ) -> None:

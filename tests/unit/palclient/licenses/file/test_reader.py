@@ -662,6 +662,7 @@ def test_license_read_from_str_or_path_records_path(tmp_path: Path) -> None:
     assert read_license_file(path).servers == parse_license(HEADER).servers
 
 
+@pytest.mark.long(each_python=True)
 def test_diagnostic_count_is_limited() -> None:
     text = f"{HEADER}{'x' * 9}\n" + "x\n" * 10 * MAX_DIAGNOSTICS
     assert len(parse_license(text).problems) == MAX_DIAGNOSTICS

@@ -70,6 +70,7 @@ QUOTA_RULES = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(5))
 def test_prediction_matches_a_master_that_receives_the_same_checkouts(seed):
     random = Random(seed)
