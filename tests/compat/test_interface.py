@@ -172,6 +172,8 @@ def test_command_line_flags_are_backward_compatible(commit):
     # Make sure that the release's flags were really recorded.
     assert "palclient status: --json with 0 values" in old["accepts"]
     accepted = set(new["accepts"])
+    # Releases collected these values only to warn about them, and used the last one, as we do.
+    accepted |= {f"palclient license new: {flag} repeated" for flag in ("--expires", "--version")}
     # "--flag=*" accepts any value, so it covers every "--flag=choice".
     missing = [
         usage for usage in old["accepts"] if not {usage, f"{usage.split('=')[0]}=*"} & accepted
