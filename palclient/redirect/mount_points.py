@@ -45,6 +45,9 @@ def describe_empty_mount_points(
     nonempty_counts = Counter(map(os.path.dirname, nonempty))
     # Overlapping arguments may spell one directory in several ways.
     empty = {os.path.abspath(path): path for path in sorted(listings) if listings[path] is True}
+    if empty:
+        for result in results:
+            empty.pop(os.path.abspath(result.path), None)
     for path in empty.values():
         parent, name = os.path.split(path)
         is_among_clients = client_counts[parent] * 2 > nonempty_counts[parent]

@@ -40,7 +40,9 @@ def test_only_empty_sibling_of_clients_is_named(paths):
     assert list_named_directories(*paths.split()) == ["off"]
 
 
-@pytest.mark.parametrize("paths", ["pcs/[ab]", "pcs/[aoL]*", "pcs/b", "pcs pcs/off"])
+@pytest.mark.parametrize(
+    "paths", ["pcs/[ab]", "pcs/[aoL]*", "pcs/b", "pcs pcs/off", "./pcs pcs/off"]
+)
 def test_no_warning_if_unselected_or_beside_one_client_or_already_reported(paths):
     assert list_named_directories(*paths.split()) == []
 
