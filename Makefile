@@ -178,7 +178,7 @@ test-python-latest: etcd
 	$(LATEST)/bin/python -m $(PIP_INSTALL) --upgrade --upgrade-strategy eager \
 	    --no-build-isolation --editable '.[cli,fakeserver,server,signing,tls]'
 	@$(MAKE) --no-print-directory VENV=$(LATEST) test EACH_PYTHON=1
-	$(LATEST)/bin/python -m pytest tests/system/etcd/test_installed_wheel.py
+	$(LATEST)/bin/python -m pytest -n 2 tests/system/etcd/test_installed_wheel.py
 
 # The report is printed even if a test fails.
 coverage: $(VENV)/.compiled
