@@ -92,7 +92,8 @@ def _describe_value(argument: _ParsedArgument) -> str:
     if _takes_single_path(argument.action):
         return str(argument.value)
     # `hide_secrets` cannot recognize every key, or a password in a URL.
-    may_be_secret = re.search("KEY|URL", str(argument.action.metavar)) or "://" in argument.text
+    is_url = re.search("://|:.*@", argument.text)
+    may_be_secret = is_url or re.search("KEY|URL", str(argument.action.metavar))
     is_readable = argument.text.strip() and argument.text.isprintable()
     if may_be_secret or not is_readable:
         return "the earlier one"

@@ -71,6 +71,8 @@ def test_every_single_value_flag_warns_and_keeps_last_value(build):
         ("status --watch 5 --watch", "--watch", "5"),
         ("triad --access-key short --access-key other", "--access-key", "the earlier one"),
         ("status --servers http://ann:pw@a --servers b", "--servers", "the earlier one"),
+        ("status --servers ann:pw@a --servers b", "--servers", "the earlier one"),
+        ("status --servers 27000@a,27000@b --servers c", "--servers", "27000@a,27000@b"),
         (f"status --app {'0a' * 16} --app b", "--app", "***"),
     ],
 )
