@@ -273,6 +273,10 @@ class SharedLeaseManager:
             while (remaining_s := deadline - monotonic()) > 0:
                 if lock.acquire(timeout=min(remaining_s, MAX_WAIT_SLICE_S, MAX_WAIT_S)):
                     break
+            previous = self.get_active_lease()
+            if previous is not None and previous.lease._record.is_contended:  # noqa: SLF001
+                # Its queue entry would get a free seat before this call does.
+                self.release_if_unused(previous, wait=True)
             lost_lease = self._find_lease_to_redirect(key)
             if lost_lease is not None:
                 # Move the lost lease instead of creating a new one, or it would later reclaim a
@@ -387,14 +391,14 @@ class SharedLeaseManager:
             elif event.now >= unused_since + LINGER_S and self.release_if_unused(shared):
                 return
 
-    def release_if_unused(self, shared: RefCountedLease) -> bool:
+    def release_if_unused(self, shared: RefCountedLease, *, wait: bool = False) -> bool:
         """Check in the shared lease if it has no users, and return whether it was checked in."""
         with self._state_lock.lock:
             if shared.users:
                 return False
             if self.current is shared:
                 self.current = None
-        shared.lease.checkin(wait=False)
+        shared.lease.checkin(wait=wait)
         return True
 
 

@@ -954,7 +954,11 @@ class LeaseTable:
             record.denial = denial
             if record.claim_pending and now >= record.idle_at:
                 # The user is idle again. Leave the queue, or the next free seat would be wasted.
-                self._release_seats(record, record.grant.id, now)
+                if record.is_contended:
+                    record.is_contended = False
+                    self.withdraw_claim(record, now)
+                else:
+                    self._release_seats(record, record.grant.id, now)
         if is_new_loss:
             self.emit(lost_event)
 

@@ -585,6 +585,17 @@ class SeatAllocator:
             for pool_request, spans in pool_requests
         )
 
+    def can_use_all_suite_seats(
+        self, request: Checkout, eligible: Mapping[str, list[SeatSpan]]
+    ) -> bool:
+        """Whether the checkout could use any suite seat that the queue would set aside for it."""
+        for suite in {line.suite for line in self.config.lines.get(request.feature, ())} - {""}:
+            pool_requests = self.split_by_pool(request, suite, eligible.get(suite, []))
+            usable = [] if isinstance(pool_requests, ApiResponse) else pool_requests[-1][1]
+            if any(span.seats and span not in usable for span in self.list_licensed_spans(suite)):
+                return False
+        return True
+
     def check_usage_limits(self, request: Checkout) -> ApiResponse | None:
         """Return an error if the checkout would exceed a MAX quota, or usage is not yet known.
 

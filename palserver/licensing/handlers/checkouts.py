@@ -150,6 +150,11 @@ class CheckoutHandler:
             conversion = BorrowConverter(allocator=allocator).plan_conversion(request, eligible)
         plan = conversion or allocator.plan(request, eligible)
         if isinstance(plan, ApiResponse):
+            is_pool_full = "retry_after_s" in plan.body and plan.status != BUSY_RESPONSE.status
+            others = self._count_queued_others(request) if is_pool_full else 0
+            # The count makes a lost lease queue, which must not keep a suite's seat idle.
+            if others and (request.queue or allocator.can_use_all_suite_seats(request, eligible)):
+                plan = ApiResponse(status=plan.status, body={**plan.body, "queued": others})
             return self._queue_or_deny(request, plan, now)
         return plan, request.replaces if conversion else ""
 
@@ -163,11 +168,8 @@ class CheckoutHandler:
         # Overload is not logged as a denial, because the client will retry.
         if error.status == BUSY_RESPONSE.status:
             return RequestDecision(response=error)
-        if "retry_after_s" not in error.body:
-            return deny(request, error)
-        if queued := self._count_queued_others(request):
-            error = ApiResponse(status=error.status, body={**error.body, "queued": queued})
-        return self._enqueue(request, error, now) if request.queue else deny(request, error)
+        may_wait = request.queue and "retry_after_s" in error.body
+        return self._enqueue(request, error, now) if may_wait else deny(request, error)
 
     def _count_queued_others(self, request: Checkout) -> int:
         """Count the other checkouts that wait for the same feature, or for a suite that it uses.

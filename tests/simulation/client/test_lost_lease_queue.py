@@ -388,6 +388,30 @@ def test_seat_does_not_wait_behind_own_lost_seat(site):
     assert site.simulation.now < started_at + 10 + RETRY_S
 
 
+def test_seat_without_wait_replaces_lost_seat_that_was_checked_in(site):
+    def seat():
+        return site.simulation.track_lease(palclient.seat("F", ini=site.scenario.admin.ini_path))
+
+    site.lose_seat(seat()).checkin()
+    site.finish_jobs("holder", "first", "later")
+
+    assert seat().valid
+
+
+def test_lost_lease_still_makes_way_after_its_user_paused(site):
+    site.configure(options=f"TIMEOUT F {IDLE_TIMEOUT_S}\n")
+    lease = site.lose_seat(site.checkout())
+    lease.touch()
+    site.advance(IDLE_TIMEOUT_S + RETRY_S)
+    assert site.count_queued() == 2
+    lease.touch()
+    site.advance()
+    assert site.count_queued() == 3
+    site.scenario.call_later(10, lambda: site.finish_jobs("holder", "first", "later"))
+
+    assert site.checkout(wait=10 + RETRY_S).valid
+
+
 def test_lease_queues_again_after_own_checkout_gives_up(site):
     lease = site.lose_seat(site.checkout())
     with pytest.raises(SeatsTaken):

@@ -53,6 +53,24 @@ def test_denial_counts_others_queued_for_same_seats(feature, expected):
     assert master.last_response.get("queued") == expected
 
 
+@pytest.mark.parametrize(
+    "lines, options, expected",
+    [
+        (TEN_SEATS + suite_lines("1 permanent 1"), "", None),
+        (TEN_SEATS + suite_lines("2 permanent 1"), "INCLUDE S USER eve", None),
+        (suite_lines("1 permanent 1", "2 permanent 10"), "", None),
+        (suite_lines("2 permanent 4", "3 permanent 6"), "", 1),
+    ],
+    ids=["older_suite", "excluded", "partly_older_suite", "all_usable"],
+)
+def test_denial_omits_count_if_queueing_would_keep_suite_seat_idle(lines, options, expected):
+    master = DispatcherHarness(lines, options)
+    assert master.checkout("held", count=10, version="2") == 201
+    poll(master, version="2")
+    assert master.checkout("denied", version="2") == "seats-taken"
+    assert master.last_response.get("queued") == expected
+
+
 def test_denial_does_not_count_own_queue_entry():
     master = make_pool("1 permanent 1")
     master.checkout("held")
