@@ -17,6 +17,7 @@ on_gui_thread, elsewhere = threads if sys.argv[2] == "main" else reversed(thread
 # PyQt6 hangs unless it is imported on the QApplication's thread.
 widgets = on_gui_thread(lambda: importlib.import_module("BINDING.QtWidgets"))
 application = on_gui_thread(lambda: widgets.QApplication([]))
+application.thread = worker  # A common idiom, which hides the method.
 window = on_gui_thread(widgets.QWidget)
 
 from palclient import Product, qt

@@ -45,7 +45,10 @@ def is_gui_thread() -> bool:
     core = sys.modules[f"{find_binding('QtCore')}.QtCore"]
     application = core.QCoreApplication.instance()
     # A missing QApplication will be created on this thread.
-    return application is None or bool(application.thread() == core.QThread.currentThread())
+    if application is None:
+        return True
+    # An application may have overwritten its ``thread`` method with a worker.
+    return bool(core.QObject.thread(application) == core.QThread.currentThread())
 
 
 def _ensure_application() -> tuple[Any, Any]:
