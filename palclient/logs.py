@@ -234,9 +234,16 @@ def print_input_warning(line: str) -> None:
     """Print a command's warning, without failing the command if stderr is closed or unwritable."""
     if sys.stderr is None:
         return
-    try:
+    with ignore_stderr_errors():
         sys.stderr.write(f"{hide_secrets(line)}\n")
         sys.stderr.flush()
+
+
+@contextmanager
+def ignore_stderr_errors() -> Iterator[None]:
+    """Keep a failed write from affecting a command. Do not use it in an application's process."""
+    try:
+        yield
     except OSError:
         # The line stays buffered, and a failed flush at exit would change the exit code to 120.
         atexit.register(setattr, sys, "stderr", None)

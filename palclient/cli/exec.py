@@ -19,7 +19,7 @@ from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_message
 from palclient.errors import explain
 from palclient.events import Event, Lost, Reacquired, Waiting
-from palclient.logs import print_input_warning
+from palclient.logs import ignore_stderr_errors, print_input_warning
 from palclient.platforms.console import call_at_session_end
 from palclient.platforms.processes import (
     ProcessTree,
@@ -174,6 +174,11 @@ def _warn_about_trailing_flags(argument_names: list[str]) -> None:
         )
 
 
+def _report(message: str) -> None:
+    with ignore_stderr_errors():  # The job's log may be on a full disk, or a machine that is down.
+        print_message(f"palclient: {message}")
+
+
 def _make_outage_listener(feature: str) -> Callable[[float], None]:
     """Return a listener that says once that the job keeps waiting during an outage."""
     is_reported = False
@@ -183,11 +188,10 @@ def _make_outage_listener(feature: str) -> Callable[[float], None]:
         if is_reported:
             return
         is_reported = True
-        with suppress(OSError):  # The job's log may be on the machine that is down.
-            print_message(
-                f"palclient: the license server is unavailable; staying in the queue for {feature}"
-                f" and waiting up to {round(remaining_s) or 1} s for the server to return"
-            )
+        _report(
+            f"the license server is unavailable; staying in the queue for {feature}"
+            f" and waiting up to {round(remaining_s) or 1} s for the server to return"
+        )
 
     return on_outage
 
@@ -208,16 +212,16 @@ def make_loss_listener(feature: str, stop: Callable[[], None] | None) -> Callabl
         if isinstance(event, Lost):
             is_lost = True
             suffix = "; terminating the command" if stop else ""
-            print_message(f"palclient: lost the seat for {feature}: {event.reason}{suffix}")
+            _report(f"lost the seat for {feature}: {event.reason}{suffix}")
             if stop is not None:
                 is_stopping = True
                 stop()
         elif isinstance(event, Reacquired) and is_lost:
             is_lost = False
-            print_message(f"palclient: reacquired a seat for {feature}")
+            _report(f"reacquired a seat for {feature}")
         elif isinstance(event, Waiting) and event.reason in RULE_REASONS and not is_rule_reported:
             is_rule_reported = True
-            print_message(f"palclient: waiting for {feature}: {event.detail}")
+            _report(f"waiting for {feature}: {event.detail}")
 
     return on_event
 

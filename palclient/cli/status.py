@@ -25,6 +25,7 @@ from palclient.core.servername_check import (
 from palclient.errors import TriadUnavailable
 from palclient.flexnet_settings import Outranking, find_outranking
 from palclient.lmstat.reader import SIZE_LIMIT_BYTES, LmstatReport, read_lmstat
+from palclient.logs import print_input_warning
 from palclient.models import FeatureUsage, NodeStatus, SeatHolder, TriadStatus
 from palclient.platforms import CONNECTION_REFUSED_DELAY_S
 from palclient.secrecy import hide_secrets
@@ -223,7 +224,7 @@ def _print_tls_hint(report: StatusReport) -> None:
     if names and not report.uses_tls:
         from palclient.diagnosis.catalog import CUT_OFF_ADVICE
 
-        print_message(f"warning: {hide_secrets(', '.join(names))}: {CUT_OFF_ADVICE}")
+        print_input_warning(f"warning: {', '.join(names)}: {CUT_OFF_ADVICE}")
 
 
 def _print_status(triad: TriadStatus, *, is_from_file: bool) -> None:

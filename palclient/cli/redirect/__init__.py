@@ -19,7 +19,7 @@ import os
 import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from itertools import chain
 from operator import attrgetter
@@ -220,7 +220,8 @@ def _warn_about_selection(plan: RedirectPlan, options: argparse.Namespace) -> li
     # Prefer standard output, because Intune treats standard error as a failure.
     print_line = print_input_warning if options.json or options.dry_run else print_result
     for warning in warnings:
-        print_line(f"warning: {warning}")
+        with suppress(OSError):  # A warning must not prevent the redirect.
+            print_line(f"warning: {warning}")
     return warnings
 
 
