@@ -75,7 +75,7 @@ class Recovered(Value):
 
 
 class MasterChanged(Value):
-    """A different node became master in a new ``term``. ``old`` is None if unknown."""
+    """A master started a new ``term``. ``old`` is None if unknown, and may equal ``new``."""
 
     old: Endpoint | None
     new: Endpoint
