@@ -968,8 +968,8 @@ components:
             queued:
               description: |
                 The number of other checkouts that are queued for the denied seats, directly or
-                through a suite. Omitted if there are none, or if this request would keep a suite
-                seat idle by joining them.
+                through a suite. Omitted if there are none, or if this request could keep a seat of
+                a suite or its component idle by joining them.
               $ref: "#/components/schemas/Number"
             may_have_acted:
               type: boolean

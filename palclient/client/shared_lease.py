@@ -30,7 +30,7 @@ from palclient.connection_settings import ACCESS_KEY
 from palclient.core.checkout import CheckoutTimeouts
 from palclient.core.flow import Flow, FlowStep
 from palclient.core.lease_states import LeasePhase
-from palclient.errors import LeaseLost, PalError, TriadUnavailable
+from palclient.errors import LeaseLost, PalError, SeatsTaken, TriadUnavailable
 from palclient.formats.access_key import AccessKey, parse_access_key
 from palclient.models import ServerName
 from palclient.platforms import MAX_WAIT_S
@@ -273,10 +273,6 @@ class SharedLeaseManager:
             while (remaining_s := deadline - monotonic()) > 0:
                 if lock.acquire(timeout=min(remaining_s, MAX_WAIT_SLICE_S, MAX_WAIT_S)):
                     break
-            previous = self.get_active_lease()
-            if previous is not None and previous.lease._record.is_contended:  # noqa: SLF001
-                # Its queue entry would get a free seat before this call does.
-                self.release_if_unused(previous, wait=True)
             lost_lease = self._find_lease_to_redirect(key)
             if lost_lease is not None:
                 # Move the lost lease instead of creating a new one, or it would later reclaim a
@@ -286,12 +282,30 @@ class SharedLeaseManager:
                 with suppress(LeaseLost):  # Its last user has just checked it in.
                     lost_lease.refresh(**self._get_remaining_time(limits, monotonic() - started_at))
             waited_s = monotonic() - started_at
-            shared = self.join(user_id) or self._check_out(user_id, checkout, limits, waited_s, key)
+            try:
+                shared = self.join(user_id) or self._check_out(
+                    user_id, checkout, limits, waited_s, key
+                )
+            except SeatsTaken:
+                # A free seat may be set aside for this process's lost lease. It is only released
+                # after a denial, because the check-in blocks if the server is down.
+                if not self._release_queued_lease():
+                    raise
+                # With only the remaining timeout, a slow server would be reported as unreachable.
+                retry_limits = CheckoutTimeouts(timeout_s=limits.timeout_s, wait_s=0.0)
+                shared = self._check_out(user_id, checkout, retry_limits, 0.0, key)
             store_bounded(shared.keys, key, None)
             return shared
         finally:
             with suppress(RuntimeError):  # The lock was never acquired.
                 lock.release()
+
+    def _release_queued_lease(self) -> bool:
+        """Check in the shared lease if it is lost, queued and unused, and return whether it was."""
+        shared = self.get_active_lease()
+        if shared is None or not shared.lease._record.is_contended:  # noqa: SLF001
+            return False
+        return self.release_if_unused(shared, wait=True)
 
     def _find_lease_to_redirect(self, key: _LeaseSharingKey) -> Lease | None:
         """Return the shared lease if it is lost and a new caller has other servers configured."""

@@ -585,16 +585,25 @@ class SeatAllocator:
             for pool_request, spans in pool_requests
         )
 
-    def can_use_all_suite_seats(
+    def could_keep_seat_idle(
         self, request: Checkout, eligible: Mapping[str, list[SeatSpan]]
     ) -> bool:
-        """Whether the checkout could use any suite seat that the queue would set aside for it."""
-        for suite in {line.suite for line in self.config.lines.get(request.feature, ())} - {""}:
+        """Whether queueing a suite's component could withhold a seat that it cannot use.
+
+        The queue sets aside a seat of both the component and the suite. If the suite's seats are
+        shared or the component's seats linger, one of these pools can stay full while other
+        checkouts could use the seat in the other. The suite may also have unsuitable seats.
+        """
+        suites = {line.suite for line in self.config.lines.get(request.feature, ())} - {""}
+        if suites and self.rules is not None and self.rules.linger_s(request.feature):
+            return True
+        for suite in suites:
             pool_requests = self.split_by_pool(request, suite, eligible.get(suite, []))
             usable = [] if isinstance(pool_requests, ApiResponse) else pool_requests[-1][1]
-            if any(span.seats and span not in usable for span in self.list_licensed_spans(suite)):
-                return False
-        return True
+            spans = [span for span in self.list_licensed_spans(suite) if span.seats]
+            if any(span not in usable or span.line.shared_by is not None for span in spans):
+                return True
+        return False
 
     def check_usage_limits(self, request: Checkout) -> ApiResponse | None:
         """Return an error if the checkout would exceed a MAX quota, or usage is not yet known.

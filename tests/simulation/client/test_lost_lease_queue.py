@@ -110,6 +110,20 @@ def site(scenario):
     return site
 
 
+@pytest.fixture
+def seat(site, monkeypatch):
+    """`palclient.seat` for F, without the clients and leases that other tests have cached."""
+    monkeypatch.setattr("palclient.client.default_clients._default_clients", {})
+    monkeypatch.setattr("palclient.client.shared_lease._managers", {})
+
+    def seat(**arguments):
+        lease = palclient.seat("F", ini=site.scenario.admin.ini_path, **arguments)
+        site.simulation.track_lease(lease._shared.lease)
+        return site.simulation.track_lease(lease)
+
+    return seat
+
+
 def get_loss(lease):
     with pytest.raises(LeaseLost) as raised:
         lease.ensure_held()
@@ -180,6 +194,18 @@ def test_lost_lease_queues_behind_other_component_of_suite(site):
     site.advance()
 
     assert lease.valid
+
+
+def test_lost_lease_does_not_keep_holder_of_suite_from_another_component(site):
+    package = 'PACKAGE S {vendor} 1.0 COMPONENTS="F G" OPTIONS=SUITE SIGN=0123ABCD'
+    site.configure(license_lines=package + "\nINCREMENT S {terms} SUITE_DUP_GROUP=U")
+    site.checkout()
+    site.sleep()
+    site.start_jobs("holder", "first", feature="G")
+    site.advance()
+    site.finish_jobs("first")
+
+    assert site.server.checkout("second", user="holder") == 201
 
 
 @pytest.mark.parametrize(
@@ -375,11 +401,7 @@ def test_checkout_does_not_wait_behind_own_lost_lease(site, interrupt, uses_othe
 
 
 @pytest.mark.usefixtures("isolated_default_clients")
-def test_seat_does_not_wait_behind_own_lost_seat(site):
-    def seat(**arguments):
-        lease = palclient.seat("F", ini=site.scenario.admin.ini_path, **arguments)
-        return site.simulation.track_lease(lease)
-
+def test_seat_does_not_wait_behind_own_lost_seat(site, seat):
     site.lose_seat(seat())
     site.scenario.call_later(10, lambda: site.finish_jobs("holder", "first", "later"))
     started_at = site.simulation.now
@@ -388,14 +410,21 @@ def test_seat_does_not_wait_behind_own_lost_seat(site):
     assert site.simulation.now < started_at + 10 + RETRY_S
 
 
-def test_seat_without_wait_replaces_lost_seat_that_was_checked_in(site):
-    def seat():
-        return site.simulation.track_lease(palclient.seat("F", ini=site.scenario.admin.ini_path))
-
+def test_seat_without_wait_replaces_lost_seat_that_was_checked_in(site, seat):
     site.lose_seat(seat()).checkin()
     site.finish_jobs("holder", "first", "later")
 
     assert seat().valid
+
+
+def test_seat_does_not_spend_its_timeout_on_lost_seat(site, seat):
+    site.lose_seat(seat()).checkin()
+    site.server.is_down = True
+    started_at = site.simulation.now
+    with pytest.raises(palclient.NoServerReachable):
+        seat(timeout=0.5)
+
+    assert site.simulation.now < started_at + 1
 
 
 def test_lost_lease_still_makes_way_after_its_user_paused(site):

@@ -59,16 +59,33 @@ def test_denial_counts_others_queued_for_same_seats(feature, expected):
         (TEN_SEATS + suite_lines("1 permanent 1"), "", None),
         (TEN_SEATS + suite_lines("2 permanent 1"), "INCLUDE S USER eve", None),
         (suite_lines("1 permanent 1", "2 permanent 10"), "", None),
+        (suite_lines("2 permanent 10 DUP_GROUP=UH"), "", None),
+        (suite_lines("2 permanent 10 SUITE_DUP_GROUP=UH"), "", None),
+        (SUITE, "LINGER A 300", None),
         (suite_lines("2 permanent 4", "3 permanent 6"), "", 1),
+        (suite_lines("2 permanent 10 DUP_GROUP=UH SUITE_DUP_GROUP=NONE"), "", 1),
+        (pool_lines("2 permanent 10 DUP_GROUP=UH"), "LINGER A 300", 1),
     ],
-    ids=["older_suite", "excluded", "partly_older_suite", "all_usable"],
+    ids=[
+        "older_suite",
+        "excluded",
+        "partly_older_suite",
+        "all_shared",
+        "suite_shared",
+        "lingering_component",
+        "all_usable",
+        "component_shared",
+        "no_suite",
+    ],
 )
 def test_denial_omits_count_if_queueing_would_keep_suite_seat_idle(lines, options, expected):
     master = DispatcherHarness(lines, options)
     assert master.checkout("held", count=10, version="2") == 201
     poll(master, version="2")
-    assert master.checkout("denied", version="2") == "seats-taken"
+    assert master.checkout("denied", holder="cy", version="2") == "seats-taken"
     assert master.last_response.get("queued") == expected
+    assert master.checkout("queues", holder="cy", version="2", queue=True) == 202
+    assert master.last_response["denial"]["queued"] == 1
 
 
 def test_denial_does_not_count_own_queue_entry():
