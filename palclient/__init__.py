@@ -12,6 +12,14 @@ import sys
 
 __version__ = "0.12.0"
 
+# A plugin's host can import a bundled copy with any Python. For this check to run, the whole file
+# must keep to syntax that Python 2.7 can parse.
+# ruff: noqa: ANN001, ANN202, RUF005, UP031, UP036
+if sys.version_info < (3, 11):
+    raise ImportError(
+        "palclient requires Python 3.11 or later, but this is Python %d.%d." % sys.version_info[:2]
+    )
+
 # Type checkers and freezers such as PyInstaller read these imports, which never run. The value is
 # not a constant, because a compiler such as Nuitka would then drop the block.
 TYPE_CHECKING = not sys.modules
@@ -142,18 +150,17 @@ _NAMES = {
     "user_settings": "save_servername",
 }
 _MODULES = {name: module for module, names in _NAMES.items() for name in names.split()}
-__all__ = ["__version__", *_MODULES]  # noqa: PLE0604 - they are strings
+__all__ = ["__version__"] + list(_MODULES)
 
 # Hidden from type checkers, so that they report misspelled names.
 if not TYPE_CHECKING:
 
-    def __getattr__(name: str) -> object:
+    def __getattr__(name):
         if name not in _MODULES:
-            raise AttributeError(f"module 'palclient' has no attribute {name!r}")
-        value = getattr(__import__(f"palclient.{_MODULES[name]}", fromlist=[name]), name)
+            raise AttributeError("module 'palclient' has no attribute " + repr(name))
+        value = getattr(__import__("palclient." + _MODULES[name], fromlist=[name]), name)
         globals()[name] = value
         return value
 
-
-def __dir__() -> list[str]:
-    return sorted(__all__)
+    def __dir__():
+        return sorted(__all__)

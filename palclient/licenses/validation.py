@@ -121,7 +121,7 @@ def validate_files(
         try:
             _check_signatures(joined, publisher, log)
         except ConfigError as error:
-            unverified_reason = error.advice
+            unverified_reason = f"{error.message} {error.advice}"
     additive_lines = tuple(line for line in served.features if line.line not in served.rivals)
     _check_pools(replace(served, features=additive_lines), log)
     checked_numbers = {line.line for line in additive_lines}

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import re
+import sys
 from enum import Enum
 from functools import lru_cache
 from typing import TYPE_CHECKING
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 
 _INLINE_KEY_NAME = "The key text"  # Used in errors in place of a path.
+_SAMPLE_PUBLIC_KEY = b"\x58" + b"\x66" * 31  # Ed25519's base point, which is a valid key.
 _KEY_ADVICE = (
     "Create a key with palclient license keygen FILE, or with openssl genpkey -algorithm ed25519"
 )
@@ -58,19 +60,40 @@ class SigningKey(Value):
 
 
 def _make_signing_key(private: Ed25519PrivateKey) -> SigningKey:
-    return SigningKey(private=private, public=private.public_key().public_bytes_raw())
+    public = private.public_key()
+    # Only private keys need a recent version. Verification must work with the one that a plugin's
+    # host provides.
+    if not hasattr(public, "public_bytes_raw"):
+        from cryptography import __version__
+
+        message = f"The cryptography package is too old for signing: it has version {__version__}."
+        raise ConfigError(message, advice="Run: pip install --upgrade cryptography")
+    return SigningKey(private=private, public=public.public_bytes_raw())
 
 
 def require_cryptography() -> None:
-    """Raise ``ConfigError`` if the ``cryptography`` package is missing or too old."""
+    """Raise ``ConfigError`` if the ``cryptography`` package is missing or cannot be loaded."""
     try:
-        from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+        import cryptography  # noqa: F401
 
-        _ = Ed25519PublicKey.public_bytes_raw
-    except (ImportError, AttributeError) as error:
-        problem = "is too old" if isinstance(error, AttributeError) else "is not installed"
-        message = f"License signatures require the cryptography package, which {problem}."
-        raise ConfigError(message, advice="Run: pip install cryptography") from error
+        # Older versions only load their native code for the first key.
+        _load_public_key(_SAMPLE_PUBLIC_KEY)
+    except BaseException as error:
+        # Version 41 reports a missing library with a Rust panic, which is not an Exception.
+        if isinstance(error, Exception) or type(error).__name__ == "PanicException":
+            raise _explain_load_failure(error) from error
+        raise
+
+
+def _explain_load_failure(error: BaseException) -> ConfigError:
+    requirement = "License signatures require the cryptography package"
+    if isinstance(error, ModuleNotFoundError) and error.name == "cryptography":
+        message = f"{requirement}, which is not installed."
+        return ConfigError(message, advice="Run: pip install cryptography")
+    message = f"{requirement}, which cannot be loaded: {str(error).rstrip('.')}."
+    python = f"Python {sys.version_info.major}.{sys.version_info.minor}"
+    advice = f"Reinstall cryptography and its dependencies for {python} on this platform."
+    return ConfigError(message, advice=advice)
 
 
 def new_key() -> SigningKey:

@@ -191,9 +191,6 @@ def test_lease_stays_valid_if_drawing_reminder_raises_os_error(acquire_expiring_
     assert view.pages
 
 
-ED25519_MODULE = "cryptography.hazmat.primitives.asymmetric.ed25519"
-
-
 def cancel_on_error(page):
     """Return the Cancel action for any page except the initial progress page."""
     return None if page.state is PageKind.CONNECTING else ButtonAction.CANCEL
@@ -212,7 +209,7 @@ def test_missing_cryptography_package_is_reported_once_on_stderr(
         arguments = local_license.arguments
 
     # Make the import fail, and clear the record of warnings that earlier tests printed.
-    monkeypatch.setitem(sys.modules, ED25519_MODULE, None)
+    monkeypatch.setitem(sys.modules, "cryptography", None)
     monkeypatch.setattr("palclient.logs._printed_warnings", {})
 
     with monkeypatch.context() as patch:
@@ -231,6 +228,6 @@ def test_signing_extra_is_not_mentioned_if_installed_or_unneeded(monkeypatch, ca
         StubDialogView(on_page=cancel_on_error), publisher_keys=[PublisherKey.generate().public]
     )
     # Now cryptography cannot be imported, but there are no keys.
-    monkeypatch.setitem(sys.modules, ED25519_MODULE, None)
+    monkeypatch.setitem(sys.modules, "cryptography", None)
     acquire(StubDialogView(on_page=cancel_on_error))
     assert "signing extra" not in caplog.text

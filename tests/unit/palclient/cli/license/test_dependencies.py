@@ -1,4 +1,4 @@
-"""``palclient license`` when the cryptography package is missing or outdated."""
+"""``palclient license`` when the cryptography package is missing, broken or outdated."""
 
 from __future__ import annotations
 
@@ -6,12 +6,15 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from palclient.errors import ConfigError
-from palclient.licenses.file.signing import require_cryptography
+from palclient.licenses.file import signing
+from palclient.licenses.file.signing import new_key, require_cryptography, verify
 from tests.support.license_cli import TRIAD_LICENSE_OPTIONS
 
 MAIN_WITHOUT_CRYPTOGRAPHY = """
@@ -45,14 +48,42 @@ def test_missing_cryptography_gives_install_hint(license_dat: Path) -> None:
     process = run_without_cryptography("lint", str(license_dat), "--on", "2030-01-01")
     assert process.returncode == 0
     assert process.stdout == "no errors, no warnings.\n"
-    assert process.stderr == "Signatures were not checked. Run: pip install cryptography\n"
+    assert process.stderr.startswith("Signatures were not checked.")
+    assert process.stderr.endswith("is not installed. Run: pip install cryptography\n")
     assert run_without_cryptography("lint", str(license_dat), "--key", "key.pem").returncode == 2
 
 
-def test_outdated_cryptography_raises_config_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A Linux distribution may ship a version without ``public_bytes_raw``."""
+def test_outdated_cryptography_verifies_but_does_not_sign(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Debian 12 ships version 38, which has no ``public_bytes_raw``."""
+    key = new_key()
+    signature = key.private.sign(b"text").hex()
     monkeypatch.delattr(Ed25519PublicKey, "public_bytes_raw")
+    monkeypatch.setattr(Ed25519PrivateKey, "generate", lambda: SimpleNamespace(public_key=object))
+
+    assert verify(key.public.hex(), signature, b"text")
+    assert not verify(key.public.hex(), signature, b"altered")
     with pytest.raises(ConfigError, match=r"cryptography.* too old"):
+        new_key()
+
+
+@pytest.mark.parametrize(
+    "cause",
+    [
+        ModuleNotFoundError("No module named '_cffi_backend'", name="_cffi_backend"),
+        ImportError("DLL load failed while importing _rust"),
+        RuntimeError("The legacy provider failed to load"),
+        type("PanicException", (BaseException,), {})("Python API call failed"),
+    ],
+)
+def test_unloadable_cryptography_reports_cause(cause, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(signing, "_load_public_key", Mock(side_effect=cause))
+    with pytest.raises(ConfigError, match=f"cannot be loaded: {cause}"):
+        require_cryptography()
+
+
+def test_exit_while_loading_cryptography_propagates(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(signing, "_load_public_key", Mock(side_effect=SystemExit))
+    with pytest.raises(SystemExit):
         require_cryptography()
 
 
