@@ -79,6 +79,7 @@ MENU = {
         "howto/server-maintenance",
         "howto/test-your-application",
         "howto/desktop",
+        "howto/plugin",
         "howto/customize-the-dialog",
         "howto/asyncio",
         "howto/clusters",

@@ -1,27 +1,50 @@
 """A function server for spreadsheet add-ins, where many short calls share one seat.
 
 A spreadsheet calls a function for each cell, in any order and on several threads. ``seat`` shares
-one seat among them, and releases it when the sheet has been calculated. A cell shows an error
-instead of a value when there is no license.
+one seat among them, and releases it when the sheet has been calculated. To keep the seat between
+calculations, or to run inside the spreadsheet's own process, see docs/howto/plugin.md.
 
     python examples/excel_bridge.py [SERVERNAME]
 
 Then open http://127.0.0.1:PORT/risk?value=100 for each cell.
 """
 
+import copy
 import sys
+import threading
 from http.server import BaseHTTPRequestHandler
 from socketserver import ThreadingTCPServer
+from time import monotonic
 from urllib.parse import parse_qs, urlsplit
 
 import palclient
 
 FEATURE = "RISK_IND80"
+RETRY_INTERVAL_S = 15
+
+# Both are indexed by SERVERNAME. An outage is the time of the next attempt, and the last error.
+locks: dict[str | None, threading.Lock] = {}
+outages: dict[str | None, tuple[float, palclient.TriadUnavailable]] = {}
+
+
+def acquire_seat(servers: str | None) -> palclient.Lease:
+    """Return the shared seat. In an outage, only the first of many cells waits for the servers."""
+    with locks.setdefault(servers, threading.Lock()):
+        if servers in outages:
+            retry_at, failure = outages[servers]
+            if monotonic() < retry_at:
+                # Raising the same object again would lengthen its traceback with every cell.
+                raise copy.copy(failure)
+        try:
+            return palclient.seat(FEATURE, servers=servers, timeout=5)
+        except palclient.TriadUnavailable as error:
+            outages[servers] = (monotonic() + RETRY_INTERVAL_S, error)
+            raise
 
 
 def risk(value: float, servers: str | None = None) -> float:
     """Return the value at risk; every call uses the same seat."""
-    with palclient.seat(FEATURE, servers=servers, timeout=5):
+    with acquire_seat(servers):
         return value * 0.05
 
 
@@ -31,7 +54,11 @@ class CellRequestHandler(BaseHTTPRequestHandler):
     servers: str | None = None
 
     def do_GET(self) -> None:
-        """Respond to ``/risk?value=X`` with the result, or with a spreadsheet-style error."""
+        """Respond to ``/risk?value=X`` with the result, or with a spreadsheet-style error.
+
+        The errors are text, which SUM silently skips. The add-in must turn a reply that starts
+        with "#" into a real cell error, and show its text elsewhere, such as in a status cell.
+        """
         try:
             [value] = parse_qs(urlsplit(self.path).query)["value"]
             result = str(risk(float(value), self.servers))

@@ -76,6 +76,8 @@ BLOCK_RUNNERS = {
     ("docs/howto/run-a-server.md", "sh"): "tests/support/processes/guides.py",
     ("docs/howto/clusters.md", "py"): "tests/system/clusters/recipes.py",
     ("docs/howto/desktop.md", "py"): "tests/project/examples/test_desktop.py",
+    ("docs/howto/plugin.md", "sh"): "tests/system/plugins/conftest.py",
+    ("docs/howto/plugin.md", "py"): "tests/project/examples/test_plugins.py",
     (
         "docs/howto/test-your-application.md",
         "py",
