@@ -11,8 +11,9 @@ import itertools
 import os
 import sys
 from collections.abc import Callable, Collection, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, NamedTuple, TypedDict, Unpack
 
 from palclient.client.arguments import DEFAULT_TIMEOUT_S, check_keys, check_timeout, check_wait
@@ -26,15 +27,18 @@ from palclient.client.default_clients import (
 )
 from palclient.client.lease import Lease
 from palclient.client.sessions.record_context import get_lease_context
+from palclient.client.sources.switching import LostLeaseRestorer
 from palclient.connection_settings import ACCESS_KEY
 from palclient.core.checkout import CheckoutTimeouts
 from palclient.core.flow import Flow, FlowStep
 from palclient.core.lease_states import LeasePhase
-from palclient.errors import LeaseLost, PalError, SeatsTaken, TriadUnavailable
+from palclient.directories import has_borrowed_files
+from palclient.errors import PalError, ProtocolError, SeatsTaken, TriadUnavailable
 from palclient.formats.access_key import AccessKey, parse_access_key
 from palclient.models import ServerName
 from palclient.platforms import MAX_WAIT_S
 from palclient.platforms.clock import monotonic
+from palclient.runtime.blocking_runner import run
 from palclient.runtime.flow_scheduler import MAX_WAIT_SLICE_S
 from palclient.runtime.process_exit import ForkSafeLock
 
@@ -57,6 +61,9 @@ LINGER_S = 2.0
 MIN_CHECKOUT_TIMEOUT_S = 0.1
 # How long a call with ``timeout=0`` (one attempt per server) waits for another thread's checkout.
 SINGLE_ATTEMPT_WAIT_S = 5.0
+# How long past its timeout a thread waits for another thread to fall back to a borrowed seat.
+# Together with its own last attempt, that takes one second.
+FALLBACK_WAIT_S = 1.0 - MIN_CHECKOUT_TIMEOUT_S
 
 _managers: dict[object, SharedLeaseManager] = {}
 _user_ids = itertools.count()
@@ -121,7 +128,9 @@ def share_lease(
         ini_path = make_absolute(config.path)
         key = _LeaseSharingKey(arguments, environment, seat_spec, session.route.key, ini_path)
     checkout = partial(client.checkout, feature, version=version, count=count, **options)
-    shared = key.get_or_create_manager().acquire(user_id, checkout, limits, key, client)
+    shared = key.get_or_create_manager().acquire(
+        user_id, checkout, limits, key, client, may_borrow=options.get("offline") != "never"
+    )
     return SharedLease(shared, user_id)
 
 
@@ -212,6 +221,14 @@ def release_unused_seats() -> None:
             manager.release_if_unused(shared)
 
 
+def _acquire_before(mutex: ForkSafeLock, deadline: float) -> bool:
+    """Acquire a lock, and return whether that succeeded before ``deadline``."""
+    while (remaining_s := deadline - monotonic()) > 0:
+        if mutex.lock.acquire(timeout=min(remaining_s, MAX_WAIT_SLICE_S, MAX_WAIT_S)):
+            return True
+    return False
+
+
 class RefCountedLease:
     """A lease that callers of ``palclient.seat`` share, and the callers that still use it."""
 
@@ -220,6 +237,7 @@ class RefCountedLease:
         # The keys of the most recent callers. The dict serves as an ordered set.
         self.keys = {key: None}
         self.users: dict[int, None] = {user_id: None}
+        self.last_used_at = monotonic()
         self.wake: Callable[[], None] = lambda: None
 
     def remove_user(self, user_id: int) -> None:
@@ -227,8 +245,18 @@ class RefCountedLease:
 
         This takes no lock, since the garbage collector may call it while any lock is held.
         """
-        self.users.pop(user_id, None)
+        if user_id in self.users:  # A handle's second check-in is not a use.
+            self.last_used_at = monotonic()
+            self.users.pop(user_id, None)
+            self.clear_activity_if_unused()
         self.wake()
+
+    def clear_activity_if_unused(self) -> None:
+        """Stop the idle timer that earlier callers started, so that it cannot affect others."""
+        record = self.lease._record  # noqa: SLF001
+        # A lease that is already idle would otherwise reclaim a seat that nobody needs.
+        if record.phase is not LeasePhase.LOST and not self.users:
+            record.touched_at = inf
 
 
 class SharedLeaseManager:
@@ -240,6 +268,10 @@ class SharedLeaseManager:
     def __init__(self) -> None:
         # Held during a checkout, so that other threads wait for its result.
         self.checkout_lock = ForkSafeLock()
+        # When the thread that holds ``checkout_lock`` stops waiting for a master.
+        self._checkout_deadline = inf
+        # Replaces ``checkout_lock`` for threads that time out long before its holder does.
+        self._fallback_lock = ForkSafeLock()
         # Held only briefly, because the renewal thread also acquires it.
         self._state_lock = ForkSafeLock()
         self.current: RefCountedLease | None = None
@@ -260,32 +292,20 @@ class SharedLeaseManager:
         limits: CheckoutTimeouts,
         key: _LeaseSharingKey,
         client: Client,
+        *,
+        may_borrow: bool,
     ) -> RefCountedLease:
-        """Add a user to the shared lease, calling ``checkout`` first if there is no valid lease.
+        """Add a user to the shared lease, restoring it or calling ``checkout`` if it is not valid.
 
         If another thread is already checking out, this waits for it within the time ``limits``.
         """
         started_at = monotonic()
-        lock = self.checkout_lock.lock
-        deadline = started_at + (limits.timeout_s or SINGLE_ATTEMPT_WAIT_S) + limits.wait_s
         try:
-            # If the deadline passes, continue without the lock to make one last attempt.
-            while (remaining_s := deadline - monotonic()) > 0:
-                if lock.acquire(timeout=min(remaining_s, MAX_WAIT_SLICE_S, MAX_WAIT_S)):
-                    break
-            lost_lease = self._find_lease_to_redirect(key)
-            if lost_lease is not None:
-                # Move the lost lease instead of creating a new one, or it would later reclaim a
-                # second seat. Use this caller's configuration, as the lease's own may be outdated.
-                context = get_lease_context(lost_lease._record)  # noqa: SLF001
-                context.config_loader = client._provider.config_loader  # noqa: SLF001
-                with suppress(LeaseLost):  # Its last user has just checked it in.
-                    lost_lease.refresh(**self._get_remaining_time(limits, monotonic() - started_at))
+            self._wait_for_turn(limits, started_at, may_borrow=may_borrow)
+            shared = self.join(user_id) or self._restore(user_id, limits, started_at, key, client)
             waited_s = monotonic() - started_at
             try:
-                shared = self.join(user_id) or self._check_out(
-                    user_id, checkout, limits, waited_s, key
-                )
+                shared = shared or self._check_out(user_id, checkout, limits, waited_s, key)
             except SeatsTaken:
                 # A free seat may be set aside for this process's lost lease. It is only released
                 # after a denial, because the check-in blocks if the server is down.
@@ -297,8 +317,25 @@ class SharedLeaseManager:
             store_bounded(shared.keys, key, None)
             return shared
         finally:
-            with suppress(RuntimeError):  # The lock was never acquired.
-                lock.release()
+            for mutex in (self.checkout_lock, self._fallback_lock):
+                with suppress(RuntimeError):  # This thread has not acquired the lock.
+                    mutex.lock.release()
+
+    def _wait_for_turn(
+        self, limits: CheckoutTimeouts, started_at: float, *, may_borrow: bool
+    ) -> None:
+        """Wait for other threads' checkouts, by acquiring a lock that the caller must release.
+
+        If the time runs out, this returns without a lock, so that the caller makes a last attempt.
+        """
+        deadline = started_at + (limits.timeout_s or SINGLE_ATTEMPT_WAIT_S) + limits.wait_s
+        if _acquire_before(self.checkout_lock, deadline):
+            self._checkout_deadline = started_at + limits.timeout_s
+        elif may_borrow and has_borrowed_files():
+            # Only one thread can lock a borrowed seat, so concurrent last attempts would fail.
+            is_fallback_due = self._checkout_deadline < deadline + FALLBACK_WAIT_S / 2
+            mutex = self.checkout_lock if is_fallback_due else self._fallback_lock
+            _acquire_before(mutex, deadline + FALLBACK_WAIT_S)
 
     def _release_queued_lease(self) -> bool:
         """Check in the shared lease if it is lost, queued and unused, and return whether it was."""
@@ -307,16 +344,52 @@ class SharedLeaseManager:
             return False
         return self.release_if_unused(shared, wait=True)
 
-    def _find_lease_to_redirect(self, key: _LeaseSharingKey) -> Lease | None:
-        """Return the shared lease if it is lost and a new caller has other servers configured."""
-        shared = self.get_active_lease()
-        if shared is None or not shared.users or shared.lease.valid or key.route_key is None:
-            return None
-        lease = shared.lease
-        has_other_servers = key.route_key != lease._session.route.key  # noqa: SLF001
-        return lease if has_other_servers and lease._record.reacquire else None  # noqa: SLF001
+    def _restore(
+        self,
+        user_id: int,
+        limits: CheckoutTimeouts,
+        started_at: float,
+        key: _LeaseSharingKey,
+        client: Client,
+    ) -> RefCountedLease | None:
+        """Restore and join a lost lease that is still in use, or return None to check out anew.
 
-    def _get_remaining_time(self, limits: CheckoutTimeouts, waited_s: float) -> dict[str, float]:
+        If such a lease were replaced, it would later reclaim a second seat. Raises the same errors
+        as a checkout.
+        """
+        with self._state_lock.lock:
+            shared = self.get_active_lease()
+            if shared is None or not shared.users or key.route_key is None:
+                return None
+            record = shared.lease._record  # noqa: SLF001
+            if not record.reacquire or record.is_removed:
+                return None
+            # Keep the lease open, even if its other users check in while this call is queued.
+            handle = SharedLease(shared, next(_user_ids))
+            shared.users[handle._user_id] = None  # noqa: SLF001
+        # An idle lease would leave the queue, or release its new seat immediately.
+        with handle, handle.busy() if record.touched_at < inf else nullcontext():
+            context = get_lease_context(record)
+            # Use this caller's configuration, as the lease's own may be outdated.
+            context.config_loader = client._provider.config_loader  # noqa: SLF001
+            remaining = self._get_remaining_time(limits, monotonic() - started_at)
+            flow = LostLeaseRestorer(record, remaining, override=None).flow()
+            # The master rejects the ID of a lease whose removal this process has yet to notice.
+            with suppress(ProtocolError), self._record_timeout():
+                run(flow, context.session.transport, context.session.active_flows)
+            return self.join(user_id)
+
+    @contextmanager
+    def _record_timeout(self) -> Iterator[None]:
+        """Record whether a request for seats timed out, for the threads that wait for it."""
+        try:
+            yield
+        except PalError as error:
+            self._last_checkout_timed_out = isinstance(error, TriadUnavailable)
+            raise
+        self._last_checkout_timed_out = False
+
+    def _get_remaining_time(self, limits: CheckoutTimeouts, waited_s: float) -> CheckoutTimeouts:
         """Return the ``timeout`` and ``wait`` left after waiting for another thread's checkout.
 
         If that checkout timed out, ``waited_s`` counts against ``timeout``. Otherwise it counts
@@ -325,7 +398,7 @@ class SharedLeaseManager:
         queued_s = 0.0 if self._last_checkout_timed_out else min(waited_s, limits.wait_s)
         min_timeout_s = min(limits.timeout_s, MIN_CHECKOUT_TIMEOUT_S)
         timeout_s = max(limits.timeout_s - (waited_s - queued_s), min_timeout_s)
-        return {"timeout": timeout_s, "wait": limits.wait_s - queued_s}
+        return CheckoutTimeouts(timeout_s=timeout_s, wait_s=limits.wait_s - queued_s)
 
     def _check_out(
         self,
@@ -336,15 +409,15 @@ class SharedLeaseManager:
         key: _LeaseSharingKey,
     ) -> RefCountedLease:
         """Check out a new lease to share, or join one that another thread has just obtained."""
+        remaining = self._get_remaining_time(limits, waited_s)
         try:
-            lease = checkout(**self._get_remaining_time(limits, waited_s))
-        except PalError as error:
-            self._last_checkout_timed_out = isinstance(error, TriadUnavailable)
+            with self._record_timeout():
+                lease = checkout(timeout=remaining.timeout_s, wait=remaining.wait_s)
+        except PalError:
             # A concurrent checkout in this process may have taken the last seat.
             if shared := self.join(user_id):
                 return shared
             raise
-        self._last_checkout_timed_out = False
         if shared := self.join(user_id):
             # Another thread won the race, so this lease is redundant.
             lease.checkin(wait=False)
@@ -357,6 +430,7 @@ class SharedLeaseManager:
             shared = self.current
             if shared is None or not shared.lease.valid:
                 return None
+            shared.clear_activity_if_unused()  # A ``busy()`` block can outlast its handle.
             shared.users[user_id] = None
             return shared
 
@@ -385,11 +459,10 @@ class SharedLeaseManager:
 
     def _release_when_unused(self, shared: RefCountedLease) -> Flow[None]:
         """Wait until the shared lease has had no users for ``LINGER_S``, and then check it in."""
-        unused_since: float | None = None
         while True:
-            wake_at = None if unused_since is None else unused_since + LINGER_S
+            wake_at = None if shared.users else shared.last_used_at + LINGER_S
             try:
-                # Sleep until ``wake_at``, or until woken because the number of users has changed.
+                # Sleep until ``wake_at``, or until woken because a user has checked in.
                 event = yield FlowStep(wake_at=wake_at)
             except GeneratorExit:
                 # The thread running this task is exiting, for example because the lease has moved
@@ -398,11 +471,8 @@ class SharedLeaseManager:
                     with suppress(PalError):
                         self._schedule_release(shared)
                 raise
-            if shared.users:
-                unused_since = None
-            elif unused_since is None:
-                unused_since = event.now
-            elif event.now >= unused_since + LINGER_S and self.release_if_unused(shared):
+            is_due = not shared.users and event.now >= shared.last_used_at + LINGER_S
+            if is_due and self.release_if_unused(shared):
                 return
 
     def release_if_unused(self, shared: RefCountedLease, *, wait: bool = False) -> bool:

@@ -32,7 +32,7 @@ class LeaseRecord:
     """The state of one lease: its grant, its deadlines, and how to reclaim its seats.
 
     Only `LeaseTable` modifies a record, under its lock; tests/project/test_architecture.py enforces
-    this. The exceptions are ``touched_at`` and ``busy_count``, which `Lease` sets.
+    this. The exceptions are ``touched_at`` and ``busy_count``, which track user activity.
 
     Attributes:
         id: The permanent ID seen by the application. Servers use ``grant.id``, which is replaced
@@ -176,6 +176,11 @@ class LeaseRecord:
     def accepts_borrowed_seat(self) -> bool:
         """Whether the checkout allowed a borrowed seat, or the lease already has one."""
         return self.may_borrow or bool(self.grant.borrowed_until)
+
+    @property
+    def is_removed(self) -> bool:
+        """Whether the master has rejected the checkout ID for good, as after a removal."""
+        return self.denial == "id-returned"
 
     @property
     def idle_at(self) -> float:

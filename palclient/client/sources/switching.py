@@ -19,12 +19,19 @@ from palclient.client.connection.config_loader import (
 )
 from palclient.client.connection.route import LicenseServerRoute
 from palclient.client.rerouting import ReroutingCall, choose_session
+from palclient.client.sessions.checkin import CHECKIN_TIMEOUT_S
 from palclient.client.sessions.record_context import get_lease_context
 from palclient.client.sessions.seat_transfer import SeatTransfer
 from palclient.client.sessions.session import ClusterSession
 from palclient.client.sources.selector import LicenseSourceSelector
 from palclient.config import ServerOverride
-from palclient.core.checkout import MIN_POLL_INTERVAL_S, CheckoutTimeouts, checkout, sleep
+from palclient.core.checkout import (
+    MIN_POLL_INTERVAL_S,
+    CheckoutTimeouts,
+    checkout,
+    send_checkin,
+    sleep,
+)
 from palclient.core.flow import Flow
 from palclient.core.lease_states import LeasePhase
 from palclient.core.lease_table import CLAIM_LEAD_TIME_S, LeaseRecord, is_same_seat
@@ -36,6 +43,7 @@ from palclient.errors import (
     CheckoutTimeout,
     ConfigError,
     PalError,
+    SeatsTaken,
     TriadUnavailable,
 )
 from palclient.events import Reacquired, Waiting
@@ -421,6 +429,33 @@ class LicenseSourceRefresher(_ServerSeatSwitcher):
         ):
             client_loader.update_from(self._config_loader)
             self._config_loader = client_loader
+
+
+class LostLeaseRestorer(LicenseSourceRefresher):
+    """Refreshes a lost lease for a ``seat()`` call, without undoing an administrator's removal."""
+
+    def acquire_seats(self, call: ReroutingCall) -> Flow[None]:
+        """Request the lease's seats again, unless it was removed. Raises PalError."""
+        leases = call.session.leases
+        with leases.lock:
+            if self.record.is_removed:  # The renewal thread has only just found out.
+                return
+            idle_ids = leases.idle_ids
+        try:
+            yield from super().acquire_seats(call)
+        except SeatsTaken:
+            if not idle_ids or call.limits.wait_s:
+                raise
+            # The request may have overtaken the check-in of the lease's own idle seat.
+            context = call.session.create_request_context(self.lease_context.policy)
+            yield from send_checkin(
+                tuple(idle_ids),
+                context,
+                now=monotonic(),
+                timeout_s=CHECKIN_TIMEOUT_S,
+                idle=idle_ids,
+            )
+            yield from super().acquire_seats(call)
 
 
 class BorrowExpiryHandler(_ServerSeatSwitcher):

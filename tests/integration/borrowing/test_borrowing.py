@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
@@ -20,6 +21,7 @@ import httpx
 import pytest
 
 import fakeserver
+import palclient
 from fakeserver import FakeTriad
 from palclient import (
     AsyncClient,
@@ -35,6 +37,7 @@ from palclient import (
     atomic_write,
     cli,
 )
+from palclient.client import shared_lease
 from palclient.client.sources.borrowed import files as borrowed_files
 from palclient.client.sources.borrowed.offline_use import checkout_borrowed_seat
 from palclient.core.lease_table import LeaseRecord
@@ -714,3 +717,30 @@ def test_doctor_test_checkout_does_not_fall_back_to_borrowed_seat(triad: FakeTri
         )
         online_client.return_borrowed("X")
     assert isinstance(facts.seat_error, NoServerReachable)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("first_timeout_s", [0.5, 3.5])
+def test_offline_threads_share_borrowed_seat_on_slow_disk(triad, monkeypatch, first_timeout_s):
+    """The other threads time out together with the first one, or long before it."""
+    record_use = borrowed_files.BorrowedSeatStore.record_use
+
+    def record_use_slowly(store, now):
+        time.sleep(0.3)
+        record_use(store, now)
+
+    def call(timeout_s):
+        return palclient.seat("X", servers=UNREACHABLE_SERVER, timeout=timeout_s)
+
+    monkeypatch.setattr(shared_lease, "_managers", {})
+    monkeypatch.setattr(shared_lease, "FALLBACK_WAIT_S", 2.3)  # Allows for a busy machine.
+    with Client(triad.servername) as client, ThreadPoolExecutor(8) as pool:
+        client.borrow("X", for_s=DAY_S)
+        monkeypatch.setattr(borrowed_files.BorrowedSeatStore, "record_use", record_use_slowly)
+        first_call = pool.submit(call, first_timeout_s)
+        wait_until(lambda: shared_lease._managers, "the first call has started")
+        leases = [*pool.map(call, [0.5] * 7), first_call.result()]
+        assert len({lease.id for lease in leases}) == 1
+        assert leases[0].is_borrowed
+        leases[0]._shared.lease.checkin()
+        client.return_borrowed("X")

@@ -107,17 +107,30 @@ def test_seat_call_succeeds_after_earlier_denial(master: StubMaster) -> None:
 
 def test_checkin_of_lost_seat_does_not_affect_its_replacement(master: StubMaster) -> None:
     """The ``master`` fixture fails at teardown unless both seats are checked in."""
-    lost_lease = palclient.seat("X")
-    # Replacing the cluster loses the lease. The lock keeps it from being reacquired and shared.
-    with lost_lease._session.leases.lock:
-        lost_lease._session.leases.replace_cluster("another", monotonic())
-        new_lease = palclient.seat("X")
+    lost_lease = palclient.seat("X", reacquire="never")
+    lost_lease._session.leases.replace_cluster("another", monotonic())
+    new_lease = palclient.seat("X")
     assert new_lease.id != lost_lease.id
 
     lost_lease.checkin()
     assert new_lease.valid
     new_lease.checkin()
     assert count_checkouts(master) >= 2
+
+
+@pytest.mark.parametrize(
+    "has_borrowed_seat,offline,waits", [(True, "auto", 2), (True, "never", 1), (False, "auto", 1)]
+)
+@pytest.mark.usefixtures("master")
+def test_thread_waits_beyond_timeout_only_for_borrowed_seat(
+    monkeypatch, has_borrowed_seat, offline, waits
+):
+    deadlines = []
+    monkeypatch.setattr(shared_lease, "has_borrowed_files", lambda: has_borrowed_seat)
+    monkeypatch.setattr(shared_lease, "_acquire_before", lambda _, at: deadlines.append(at))
+    palclient.seat("X", offline=offline).checkin()
+    assert len(deadlines) == waits
+    assert deadlines[-1] - deadlines[0] < 1
 
 
 @pytest.mark.long(each_python=True)
