@@ -91,8 +91,10 @@ def make_events(grant):
 
 
 def field_names(value):
-    # An event loses its lease when it is pickled.
-    return [field.name for field in dataclasses.fields(value) if field.name != "lease_ref"]
+    # Pickling omits an event's lease, and the cause of a wait.
+    is_waiting = value is palclient.Waiting or isinstance(value, palclient.Waiting)
+    omitted = {"reason", "detail"} if is_waiting else {"lease_ref"}
+    return [field.name for field in dataclasses.fields(value) if field.name not in omitted]
 
 
 def flatten(value, path=""):
