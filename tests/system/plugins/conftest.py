@@ -12,7 +12,7 @@ import pytest
 from tests.support.privileges import unprivileged_directory
 from tests.support.processes.children import ROOT
 from tests.support.processes.servers import ServerProcess
-from tests.support.processes.virtual_screen import virtual_screen
+from tests.support.processes.virtual_screen import screen_with_window_manager
 from tests.system.plugins.customer_site import PUBLISHER_KEY, CustomerSite
 from tools.markdown import run_blocks
 
@@ -48,7 +48,7 @@ def site(build_dir, tmp_path):
     with (
         ServerProcess(tmp_path) as server,
         unprivileged_directory() as home,
-        virtual_screen() as display,
+        screen_with_window_manager(tmp_path) as display,
     ):
         for name in "acme_risk.oxt", "acme_survey.zip":
             shutil.copy(build_dir / name, home)

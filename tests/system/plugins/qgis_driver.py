@@ -5,8 +5,9 @@ from pathlib import Path
 from xmlrpc.server import SimpleXMLRPCServer
 
 import pyplugin_installer
+from qgis.core import QgsApplication, QgsProject
 from qgis.PyQt.QtCore import QTimer
-from qgis.PyQt.QtWidgets import QApplication, QLabel
+from qgis.PyQt.QtWidgets import QApplication, QDockWidget, QLabel
 from qgis.utils import iface, plugins, reloadPlugin
 
 PLUGIN = "acme_survey"
@@ -14,6 +15,15 @@ PLUGIN = "acme_survey"
 
 class QgisDriver:
     """The actions of a user, and what the user sees."""
+
+    def open_map(self):
+        """Fill a small window with the world map that comes with QGIS."""
+        iface.mainWindow().showNormal()
+        iface.mainWindow().setGeometry(50, 50, 960, 640)
+        for panel in iface.mainWindow().findChildren(QDockWidget):
+            panel.hide()
+        path = f"{QgsApplication.pkgDataPath()}/resources/data/world_map.gpkg"
+        iface.addVectorLayer(f"{path}|layername=countries", "World", "ogr")
 
     def click(self, text):
         """Choose one of the plugin's menu items, without waiting for any dialog to close."""
@@ -42,7 +52,7 @@ class QgisDriver:
 
     def save_screenshot(self, path):
         """Save a picture of the main window and whatever covers it."""
-        area = iface.mainWindow().geometry().getRect()
+        area = iface.mainWindow().frameGeometry().getRect()
         assert QApplication.primaryScreen().grabWindow(0, *area).save(path)
 
     def reload(self):
@@ -50,13 +60,12 @@ class QgisDriver:
         reloadPlugin(PLUGIN)
 
     def quit(self):
-        """Choose Project > Exit."""
+        """Choose Project > Exit, without saving."""
+        QgsProject.instance().setDirty(False)
         QTimer.singleShot(0, iface.actionExit().trigger)
 
 
 pyplugin_installer.instance().installFromZipFile(str(Path.home() / f"{PLUGIN}.zip"))
-iface.newProject()
-iface.mainWindow().setGeometry(0, 0, 900, 600)
 address = ("127.0.0.1", int(os.environ["DRIVER_PORT"]))
 server = SimpleXMLRPCServer(address, logRequests=False, allow_none=True)
 server.register_instance(QgisDriver())

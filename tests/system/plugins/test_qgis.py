@@ -58,6 +58,7 @@ def test_server_of_another_publisher_is_rejected(site):
 
 def test_user_can_cancel_or_queue_when_pool_is_full(site):
     with run_qgis(site) as qgis:
+        qgis.open_map()
         with site.fill_pool(FEATURE):
             open_dialog(qgis, "in use")
             cancel_dialog(qgis)
@@ -82,7 +83,7 @@ def test_command_recovers_from_idle_timeout_removal_and_outage(site):
 
         site.server.kill()
         wait_until(lambda: not qgis.has_seat(), "the lease expires")
-        open_dialog(qgis, "server")
+        open_dialog(qgis, "check your network connection")
         cancel_dialog(qgis)
         site.start_server()
         measure(qgis)
