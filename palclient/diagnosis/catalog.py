@@ -38,12 +38,18 @@ class FindingDefinition(Value):
 
 
 class CheckDefinition(Value):
-    """A check's code, short name, description and possible findings."""
+    """A check's code, short name, description and possible findings.
+
+    ``redactable`` lists the reasons whose messages a redacted bundle keeps, with placeholders for
+    names. All other messages are removed. Never list one that can quote a file, an environment
+    variable, a certificate or another program, since no pattern finds the names in such text.
+    """
 
     code: str
     name: str
     subject: str
     reasons: dict[str, FindingDefinition]
+    redactable: tuple[str, ...] = ()
 
 
 def _failure(advice: str, *, reported_as: str = "") -> FindingDefinition:
@@ -105,6 +111,7 @@ NAMES = CheckDefinition(
         ),
         "other-name": _failure(_CORRECT_NAMES),
     },
+    redactable=("name-unknown", "other-name"),
 )
 PORTS = CheckDefinition(
     code="PAL-D04",
@@ -128,6 +135,7 @@ PORTS = CheckDefinition(
         ),
         "other-name": _failure(_CORRECT_NAMES),
     },
+    redactable=("refused", "no-connection", "too-soon", "other-name"),
 )
 TLS = CheckDefinition(
     code="PAL-D05",
@@ -142,6 +150,7 @@ TLS = CheckDefinition(
             " certificate's name in SERVERNAME. If the issuer is unknown, add it to CAFILE."
         ),
     },
+    redactable=("no-tls",),
 )
 ANSWERS = CheckDefinition(
     code="PAL-D06",
@@ -170,6 +179,7 @@ ANSWERS = CheckDefinition(
             " server's load."
         ),
     },
+    redactable=("silent", "cut-off", "slow"),
 )
 SIGNATURES = CheckDefinition(
     code="PAL-D07",
@@ -209,6 +219,14 @@ ORDER = CheckDefinition(
             " palclient accepts any order, but FLEXnet applications may not."
         ),
     },
+    redactable=(
+        MismatchKind.OTHER_TRIAD.value,
+        "not-joined",
+        MismatchKind.SAME_SERVER.value,
+        MismatchKind.PART_OF_TRIAD.value,
+        MismatchKind.ONE_ADDRESS.value,
+        MismatchKind.WRONG_PLACE.value,
+    ),
 )
 LICENSE_FILE = CheckDefinition(
     code="PAL-D09",
@@ -237,6 +255,7 @@ AGREEMENT = CheckDefinition(
         ),
         "versions": _warning("Install the same version on all three servers."),
     },
+    redactable=("settings", "versions"),
 )
 QUORUM = CheckDefinition(
     code="PAL-D11",
@@ -262,6 +281,7 @@ QUORUM = CheckDefinition(
         "down": _failure("`lmutil` cannot reach this FLEXnet server. Start `lmgrd` there."),
         "vendor-daemon": _failure("Check this server's debug log, and restart the vendor daemon."),
     },
+    redactable=("not-ready", "cut-link"),
 )
 MASTER = CheckDefinition(
     code="PAL-D12",
@@ -282,6 +302,7 @@ MASTER = CheckDefinition(
             "One of the two masters is stale or isolated. Restart the one with the lower term."
         ),
     },
+    redactable=("no-master", "too-few", "unreachable-master", "relayed", "two-masters"),
 )
 CLOCKS = CheckDefinition(
     code="PAL-D13",
@@ -297,6 +318,7 @@ CLOCKS = CheckDefinition(
             " misleading log timestamps."
         ),
     },
+    redactable=("server-clock", "own-clock"),
 )
 FEATURES = CheckDefinition(
     code="PAL-D14",
@@ -316,6 +338,7 @@ FEATURES = CheckDefinition(
         "full": _failure(_WAIT),
         "some-full": _warning("`palclient status --usage` shows who holds the seats."),
     },
+    redactable=("unknown", "expired", "full", "some-full"),
 )
 SEAT = CheckDefinition(
     code="PAL-D15",
@@ -349,6 +372,7 @@ SEAT = CheckDefinition(
         "no-seat": _failure("Set PALCLIENT_LOG=debug to see each request."),
         "late": _failure("Try again with a longer --timeout."),
     },
+    redactable=("late",),
 )
 TTL = CheckDefinition(
     code="PAL-D16",
@@ -360,6 +384,7 @@ TTL = CheckDefinition(
             " HEARTBEAT_INTERVAL on the servers."
         ),
     },
+    redactable=("short",),
 )
 WARNINGS = CheckDefinition(
     code="PAL-D17",

@@ -32,33 +32,6 @@ from palclient.values import Value
 SLOW_RESPONSE_S = 0.5
 MAX_CLOCK_SKEW = timedelta(minutes=5)
 _UNITS = ((86400, "days"), (3600, "h"), (60, "min"))
-# These findings quote a file, environment variable, certificate or other program, so they may
-# contain names that cannot be redacted.
-_REASONS_WITH_EXTERNAL_TEXT = frozenset(
-    {
-        "invalid",
-        "ini-warning",
-        "overridden",
-        "hidden",
-        "outranked",
-        "not-trusted",
-        "other-service",
-        "not-signed",
-        "error",
-        "lmstat-warning",
-        "cannot-store",
-        "etcd-diverged",
-        "warning",
-        "other-servers",
-        "down",
-        "vendor-daemon",
-        "excluded",
-        "denied",
-        "overloaded",
-        "no-answer",
-        "no-seat",
-    }
-)
 
 
 class Check(Value):
@@ -130,7 +103,7 @@ def _make_check(definition: CheckDefinition, result: Assessment, *, may_quote: b
     summary, findings = result
     if not may_quote:
         findings = [
-            (reason, f"{reason} (text removed)" if reason in _REASONS_WITH_EXTERNAL_TEXT else text)
+            (reason, text if reason in definition.redactable else f"{reason} (text removed)")
             for reason, text in findings
         ]
     # Sort failures before warnings.
