@@ -71,7 +71,9 @@ $(READY): $(REQUIREMENTS) pyproject.toml
 	@echo "Installing $(REQUIREMENTS) into $(VENV), with $$($(RUN_PYTHON) -V 2>&1)."
 	@# uv creates environments without pip.
 	@$(BIN)/python -c 'import pip' 2>/dev/null || $(RUN_PYTHON) -m venv --clear $(VENV)
-	@$(BIN)/python -m $(PIP_INSTALL) --require-hashes --no-compile -r requirements/pip.txt
+	@# A newer pip only saves time, and the machine's index may not have it.
+	@$(BIN)/python -m $(PIP_INSTALL) --require-hashes --no-compile -r requirements/pip.txt \
+	    2>/dev/null || echo 'Could not upgrade pip. Continuing with the installed version.'
 	@$(BIN)/python -m $(PIP_INSTALL) --require-hashes $(INSTALL_FLAGS) -r $(REQUIREMENTS)
 	@$(BIN)/python -m $(PIP_INSTALL) --no-deps --no-build-isolation --editable .
 	@touch $@
@@ -221,7 +223,7 @@ docs:
 	@$(DOCS)/bin/python -m tools.check_site build/site
 	@echo 'The site is ready: build/site/index.html'
 
-# Options: PARTS='startup warm' ROUNDS=20. startup and baseline-warm compare with BASELINE=0d6bccc1.
+# Options: PARTS='startup warm' ROUNDS=20. startup and baseline-warm compare with BASELINE=COMMIT.
 # The client is measured in $(VENV)-plain, which has none of the optional packages.
 bench: $(READY) $(BASELINE:%=build/baseline-%/.venv/.ready)
 	@$(MAKE) -s --no-print-directory VENV=$(VENV)-plain REQUIREMENTS=requirements/demo.txt venv

@@ -1,4 +1,4 @@
-"""Compare this build with an earlier commit: ``make bench BASELINE=0d6bccc1``.
+"""Compare this build with an earlier commit: ``make bench BASELINE=COMMIT``.
 
 The BASELINE_PYTHON environment variable is the interpreter that has the earlier build installed.
 """
