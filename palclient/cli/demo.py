@@ -23,6 +23,7 @@ from palclient.cli.output import print_json, print_message, print_result, styled
 from palclient.client.client import Client
 from palclient.client.lease import Lease
 from palclient.events import Event, Lost, Reacquired
+from palclient.platforms.extras import format_requirement
 
 if TYPE_CHECKING:
     from fakeserver import Control, FakeTriad
@@ -58,7 +59,7 @@ def run(options: argparse.Namespace) -> int:
     try:
         from fakeserver import Control, FakeTriad
     except ImportError as error:
-        print_message(f"The demo needs {error.name}: install palclient[fakeserver].")
+        print_message(f"The demo needs {error.name}: install {format_requirement('fakeserver')}.")
         return ExitCode.USAGE
     timeline = DemoTimeline(print_entries=not options.json)
     with ExitStack() as stack:

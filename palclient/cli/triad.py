@@ -18,6 +18,7 @@ from palclient.cli.arguments import integer
 from palclient.cli.browser import open_browser
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_json, print_message, print_result
+from palclient.platforms.extras import format_requirement
 
 ControlRequest = tuple[str, str, Mapping[str, object]]
 if TYPE_CHECKING:
@@ -87,7 +88,7 @@ def run(options: argparse.Namespace) -> int:
         from fakeserver.control_api import Control
         from fakeserver.runtime.signals import on_termination, wait_for_stop
     except ImportError as error:
-        print_message(f"{error.name} is missing: install palclient[fakeserver].")
+        print_message(f"{error.name} is missing: install {format_requirement('fakeserver')}.")
         return ExitCode.USAGE
     if not options.feature and not options.license:
         options.feature = [DEFAULT_FEATURE]

@@ -19,12 +19,12 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Sequence
-from pathlib import Path
 
 from palclient import __version__
 from palclient.errors import ConfigError, PalError
 from palclient.flags import RepeatedFlagDetector
 from palclient.logs import print_input_warning
+from palclient.platforms.extras import format_requirement
 from palserver.cli import (
     check,
     etcd_certificates,
@@ -91,7 +91,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return _report_error(error, EXIT_USAGE, argv)
     except PalError as error:
         return _report_error(error, EXIT_FAILURE, argv)
-    except ModuleNotFoundError as error:
+    except ImportError as error:
         return _report_error(_explain_missing_extra(error), EXIT_USAGE, argv)
     except KeyboardInterrupt:
         return _report_error(PalError("Interrupted."), EXIT_INTERRUPTED, argv)
@@ -113,19 +113,15 @@ def _parse_args(argv: Sequence[str]) -> argparse.Namespace:
     return arguments
 
 
-def _explain_missing_extra(error: ModuleNotFoundError) -> PalError:
-    """Return an error with the command that installs the server's dependencies.
-
-    palclient is not on PyPI, so its name only works for the pip of a Python that has it installed.
-    """
-    from importlib.metadata import distributions
-
-    is_installed = any(distributions(name="palclient"))
-    package = "palclient" if is_installed else Path(__file__).parents[2]
+def _explain_missing_extra(error: ImportError) -> PalError:
+    """Return an error with the command that installs or upgrades the server's dependencies."""
     join_arguments = subprocess.list2cmdline if os.name == "nt" else shlex.join
-    command = f'{join_arguments([sys.executable])} -m pip install "{package}[server]"'
+    command = f"{join_arguments([sys.executable])} -m pip install {format_requirement('server')}"
     advice = f"""Install palclient's "server" extra: {command}"""
-    return PalError(f"palserver needs {error.name}.", advice=advice)
+    if isinstance(error, ModuleNotFoundError):
+        return PalError(f"palserver needs {error.name}.", advice=advice)
+    message = f"A package that palserver needs is too old or cannot be loaded: {error}"
+    return PalError(message, advice=advice)
 
 
 def _report_error(error: PalError, code: int, argv: Sequence[str]) -> int:

@@ -4,6 +4,7 @@ import io
 import json
 import os
 import sys
+from types import SimpleNamespace
 
 import pytest
 
@@ -77,11 +78,20 @@ def test_closed_pipe_ends_command_silently(run_cli, monkeypatch):
 @pytest.mark.parametrize("is_installed", [True, False])
 def test_init_and_run_give_same_installation_hint(run_cli, monkeypatch, tmp_path, is_installed):
     """For a source tree that is not installed, pip would look the name up on PyPI."""
-    monkeypatch.setattr("importlib.metadata.distributions", lambda **_: [object()] * is_installed)
+    installed = SimpleNamespace(version="0.4.2")
+    monkeypatch.setattr("importlib.metadata.distributions", lambda **_: [installed] * is_installed)
     monkeypatch.setitem(sys.modules, "cryptography", None)
     monkeypatch.setitem(sys.modules, "palserver.process", None)
     hint = run_cli("init", str(tmp_path / "new")).err.splitlines()[-1]
     assert hint == run_cli("run").err.splitlines()[-1]
     assert sys.executable in hint
-    assert hint.endswith('-m pip install "palclient[server]"') == is_installed
+    assert hint.endswith('-m pip install "palclient[server]==0.4.2"') == is_installed
     assert not (tmp_path / "new").exists()
+
+
+def test_outdated_dependency_gives_installation_hint(run_cli, monkeypatch):
+    """An old package can be imported, but is missing names."""
+    monkeypatch.setitem(sys.modules, "palserver.process", SimpleNamespace())
+    stderr = run_cli("run").err
+    assert "too old or cannot be loaded: cannot import name" in stderr
+    assert "-m pip install" in stderr
