@@ -18,7 +18,7 @@ from palclient.cli.arguments import add_server_arguments, number_of_seconds
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_message
 from palclient.errors import explain
-from palclient.events import Event, Lost, Reacquired, Waiting
+from palclient.events import Event, Lost, Reacquired, Recovered, Resumed, Suspect, Waiting
 from palclient.logs import ignore_stderr_errors, print_input_warning
 from palclient.platforms.console import call_at_session_end
 from palclient.platforms.processes import (
@@ -196,6 +196,29 @@ def _make_outage_listener(feature: str) -> Callable[[float], None]:
     return on_outage
 
 
+class _StallDetector:
+    """Tells from a lease's events whether a suspension, rather than an outage, made it expire."""
+
+    def __init__(self) -> None:
+        self._has_resumed = False
+        self._is_renewal_failing = False
+
+    def record_event(self, event: Event) -> None:
+        if isinstance(event, Resumed):
+            self._has_resumed = True
+        elif isinstance(event, Suspect):
+            self._is_renewal_failing = True
+        elif isinstance(event, Recovered | Reacquired):
+            self._has_resumed = False
+            self._is_renewal_failing = False
+
+    def explain_loss(self, event: Lost) -> str:
+        from palclient.core.lease_table import STALLED_REASON, UNCONFIRMED_REASON
+
+        is_stalled = self._has_resumed and not self._is_renewal_failing
+        return STALLED_REASON if is_stalled and event.reason == UNCONFIRMED_REASON else event.reason
+
+
 def make_loss_listener(feature: str, stop: Callable[[], None] | None) -> Callable[[Event], None]:
     """Return a listener that reports a lost or reacquired seat, and calls ``stop`` on loss.
 
@@ -204,15 +227,17 @@ def make_loss_listener(feature: str, stop: Callable[[], None] | None) -> Callabl
     is_rule_reported = False
     is_stopping = False
     is_lost = False
+    stall_detector = _StallDetector()
 
     def on_event(event: Event) -> None:
         nonlocal is_rule_reported, is_stopping, is_lost
         if is_stopping:
             return
+        stall_detector.record_event(event)
         if isinstance(event, Lost):
             is_lost = True
             suffix = "; terminating the command" if stop else ""
-            _report(f"lost the seat for {feature}: {event.reason}{suffix}")
+            _report(f"lost the seat for {feature}: {stall_detector.explain_loss(event)}{suffix}")
             if stop is not None:
                 is_stopping = True
                 stop()

@@ -45,7 +45,7 @@ ADVICE = {
     ),
     "over-max": "The options file limits how many of these seats this user or group may hold.",
     "reserved": "The options file reserves the remaining seats for other users.",
-    "too-many-asked": "Request fewer seats. This count exceeds the limit for a single checkout.",
+    "too-many-asked": "Request fewer seats. Waiting will not make this many available.",
     "feature-unknown": (
         "The server's license file does not include this feature. Check the spelling, or run"
         " palclient status --usage to list the available features."

@@ -8,13 +8,15 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from fakeserver import FakeTriad
-from palclient import Lost, Reacquired, cli
+from palclient import Lost, Reacquired, Recovered, Resumed, Suspect, cli
 from palclient.cli.exec import ChildProcess, make_loss_listener
 from palclient.cli.exit_codes import ExitCode
+from palclient.core.lease_table import STALLED_REASON, UNCONFIRMED_REASON
 from tests.support.processes.children import (
     FAST_HEARTBEAT_S,
     SLOW_HEARTBEAT_S,
@@ -351,6 +353,25 @@ def test_reacquired_message_is_printed_only_after_loss(same_seat, capsys) -> Non
         "palclient: lost the seat for X: it ran out",
         "palclient: reacquired a seat for X",
     ]
+
+
+@pytest.mark.parametrize(
+    "history, reason, expected",
+    [
+        ([Resumed], UNCONFIRMED_REASON, STALLED_REASON),
+        ([Suspect, Recovered, Resumed], UNCONFIRMED_REASON, STALLED_REASON),
+        ([Resumed, Suspect], UNCONFIRMED_REASON, UNCONFIRMED_REASON),
+        ([Suspect, Resumed], UNCONFIRMED_REASON, UNCONFIRMED_REASON),
+        ([Resumed, Reacquired], UNCONFIRMED_REASON, UNCONFIRMED_REASON),
+        ([Resumed], "it was removed", "it was removed"),
+    ],
+)
+def test_loss_is_blamed_on_suspension_only_without_other_cause(history, reason, expected, capsys):
+    listener = make_loss_listener("X", None)
+    for event_type in history:
+        listener(Mock(spec=event_type))
+    listener(Lost(lease_id="1", reason=reason))
+    assert capsys.readouterr().err == f"palclient: lost the seat for X: {expected}\n"
 
 
 @needs_signals
