@@ -473,6 +473,23 @@ def test_refresh_keeps_position_of_lost_lease(site, interrupt):
     assert site.count_queued() == 1
 
 
+@pytest.mark.parametrize("is_denied", [False, True])
+def test_lease_yields_to_own_checkout_after_refresh_has_finished(site, is_denied):
+    """Only a running ``refresh()`` keeps a lost lease ahead of its process's checkouts."""
+    lease = site.checkout()
+    if is_denied:
+        site.lose_seat(lease)
+        with pytest.raises(SeatsTaken):
+            lease.refresh(wait=3)
+    else:
+        lease.refresh()
+        site.lose_seat(lease)
+    site.scenario.call_later(10, lambda: site.finish_jobs("holder", "first", "later"))
+
+    assert site.checkout(wait=10 + RETRY_S).valid
+    assert not lease.valid
+
+
 def test_refresh_does_not_wait_behind_other_lost_lease(site):
     site.configure(2)
     leases = [site.checkout(), site.checkout()]
