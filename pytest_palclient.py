@@ -215,14 +215,15 @@ def local_license(
     tmp_path_factory: pytest.TempPathFactory,
     monkeypatch: pytest.MonkeyPatch,
     _isolated_state_dir: None,
-) -> LocalLicenses:
+) -> Iterator[LocalLicenses]:
     """An issuer of node-locked licenses and trials. Each test starts with no trial history.
 
     If the test also has a signed ``triad``, both sign their licenses with the same key, so one
-    client can verify either.
+    client can verify either. If the test moves the clock, any leases that it leaves open on trials
+    or expiring licenses are checked in.
     """
     _require_packages()
-    from fakeserver.local_licenses import LocalLicenses
+    from fakeserver.local_licenses import LocalLeaseTracker, LocalLicenses
 
     signing_key = None
     if "triad" in request.fixturenames and settings_of(request.node).get("signed"):
@@ -230,7 +231,12 @@ def local_license(
         launcher = getattr(request.getfixturevalue("triad"), "_launcher", None)
         if launcher is not None:
             signing_key = launcher.credentials.publisher
-    return LocalLicenses(tmp_path_factory.mktemp("local"), monkeypatch.setattr, signing_key)
+    licenses = LocalLicenses(tmp_path_factory.mktemp("local"), monkeypatch.setattr, signing_key)
+    tracker = LocalLeaseTracker()
+    yield licenses
+    if licenses._has_moved_clock:  # noqa: SLF001
+        _release_unused_seats()
+        tracker.end_test()
 
 
 def _read_heartbeat_s(config: pytest.Config) -> float | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
@@ -21,10 +22,14 @@ from palclient.licenses.file.signing import SigningKey
 from palclient.platforms.clock import monotonic
 from palclient.runtime import process_exit
 from palclient.runtime.blocking_runner import run
+from palclient.runtime.file_io import BackgroundFileTask
+from palclient.runtime.renewal_thread import RenewalThread
 
 OTHER_MACHINE_HOSTID = "0200DEADBEEF"
 # How long `move_clock` waits for a server that is down.
 SOURCE_SWITCH_TIMEOUT_S = 3.0
+TEARDOWN_TIMEOUT_S = 10.0
+POLL_INTERVAL_S = 0.01
 
 
 class LocalLicenses:
@@ -48,6 +53,7 @@ class LocalLicenses:
         self.key = PublisherKey.generate() if publisher is None else PublisherKey(publisher)
         self.publisher_keys = [self.key.public]
         self._clock_offset_s = 0.0
+        self._has_moved_clock = False
         real_clock = wall_clock.read_clock
         patch(wall_clock, "read_clock", lambda: real_clock() + self._clock_offset_s)
 
@@ -87,17 +93,14 @@ class LocalLicenses:
         may block on a request.
         """
         self._clock_offset_s += days * 86_400
-        sessions = [
-            owner for owner in process_exit.list_seat_owners() if isinstance(owner, ClusterSession)
-        ]
+        self._has_moved_clock = True
         offline_leases = [
             (session, lease)
-            for session in sessions
+            for session in _list_sessions()
             for lease in session.leases.list_offline_leases()
         ]
         for session, lease in offline_leases:
-            # Skip expired leases, and sessions inherited from a parent process.
-            if not session.is_inherited and lease.record.is_valid(monotonic()):
+            if lease.record.is_valid(monotonic()):
                 _fast_forward_lease(session, lease, days * 86_400)
 
     def _write_license(self, feature: Feature, hostid: str | None, path: Path) -> Path:
@@ -125,3 +128,49 @@ def _fast_forward_lease(session: ClusterSession, lease: OfflineLease, seconds: f
             session.leases.shorten(record, seconds)
     session.leases.update_states(monotonic())
     session.leases.wake()  # Let the background task see the new expiry time.
+
+
+class LocalLeaseTracker:
+    """Keeps a test's leases out of the developer's state directory. Create it before the test.
+
+    Background threads look for a new license for an expired lease, and record the use of those
+    that they read. A check-in does not wait for them, so they can outlive the test's directory.
+    """
+
+    def __init__(self) -> None:
+        self._ids_before_test = {
+            record.id for session in _list_sessions() for record in session.leases.list_all()
+        }
+
+    def end_test(self) -> None:
+        """Check in the leases that the test left open, and wait for file access in progress."""
+        deadline = monotonic() + TEARDOWN_TIMEOUT_S
+        for session in _list_sessions():
+            for lease in session.leases.list_offline_leases():
+                grant = lease.record.grant
+                records_use = grant.is_local and grant.license_expires
+                if records_use and lease.record.id not in self._ids_before_test:
+                    session.checkin_later(lease.record.id)
+            _wait_for_current_step(session.renewal_thread, deadline)
+            # Tasks with the same key run one at a time, so this one waits for a running fallback.
+            task = BackgroundFileTask(session._fallback_queue, lambda: None)  # noqa: SLF001
+            task.poll(deadline - monotonic())
+
+
+def _list_sessions() -> list[ClusterSession]:
+    return [
+        owner
+        for owner in process_exit.list_seat_owners()
+        if isinstance(owner, ClusterSession) and not owner.is_inherited
+    ]
+
+
+def _wait_for_current_step(thread: RenewalThread, deadline: float) -> None:
+    """Wait until the thread has exited or runs a callback, which it only does between steps."""
+    exited = thread._exit_event  # noqa: SLF001
+    if exited is None or exited.is_set():
+        return
+    called = threading.Event()
+    thread.call_soon(called.set)
+    while not (called.is_set() or exited.is_set()) and monotonic() < deadline:
+        called.wait(POLL_INTERVAL_S)

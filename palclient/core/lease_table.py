@@ -102,7 +102,8 @@ class LeaseTable:
         """Create an empty table of license leases and unconfirmed check-ins.
 
         Args:
-            lock: Any context manager. Held while the table is read or modified.
+            lock: Held while the table is read or modified. It must be reentrant, because methods
+                that hold it call others that acquire it again.
             random: The source of jitter and of new checkout IDs.
             emit: Called with each event for the application. Must not block.
             wake: Resumes the background renewals, checkouts and check-ins. Must not block.
@@ -939,7 +940,8 @@ class LeaseTable:
         claim_at = inf if is_final else now + (pause_s or self._choose_claim_delay_s(record))
         with self.lock:
             record.error = error
-        if not is_final:
+        # A fallback records the use of a trial, which must not happen after a check-in.
+        if not is_final and record.phase is not LeasePhase.RETURNED:
             self.fall_back_to_offline([record])
         with self.lock:
             if not self.has(record.id) or record.phase in RENEWABLE:

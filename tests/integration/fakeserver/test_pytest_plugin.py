@@ -633,3 +633,48 @@ def test_failure_report_suggests_heartbeat_option_only_after_stall(tmp_path):
     normal_report, _, stalled_report = result.stdout.partition("_ test_with_stall _")
     assert "stalled" not in normal_report
     assert re.search(r"stalled for .*\n.*--triad-heartbeat", stalled_report), result.stdout
+
+
+MOVED_CLOCK_SUITE = """
+import threading, time
+import palclient, pytest
+from palclient.client.sources.local.usage_record import LicenseUsageRecord
+
+open_leases = []
+started = threading.Event()
+finished = threading.Event()
+record_use = LicenseUsageRecord.record_use
+
+def record_use_slowly(record, timestamp):
+    if threading.current_thread().name != "palclient-renewal":
+        return record_use(record, timestamp)
+    started.set()
+    time.sleep(0.3)
+    record_use(record, timestamp)
+    finished.set()
+
+def test_checks_in_during_write(local_license, monkeypatch):
+    monkeypatch.setattr(LicenseUsageRecord, "record_use", record_use_slowly)
+    local_license.write_trial("F", days=3)
+    with palclient.checkout("F", **local_license.arguments):
+        local_license.move_clock(days=4)
+        assert started.wait(30)
+
+def test_without_fixture():
+    assert finished.wait(30)
+
+@pytest.mark.parametrize("days", [1, 4])
+def test_leaves_trial_open(local_license, days):
+    local_license.write_trial("F", days=3)
+    open_leases.append(palclient.checkout("F", **local_license.arguments))
+    local_license.move_clock(days=days)
+"""
+
+
+def test_moved_clock_leaves_no_trial_record_in_home(tmp_path: Path) -> None:
+    home = tmp_path / "home"
+    home.mkdir()
+    (tmp_path / "test_trial.py").write_text(MOVED_CLOCK_SUITE)
+    result = run_pytest(tmp_path, **home_environment(home))
+    assert result.returncode == 0, result.stdout
+    assert list(home.rglob("*.json")) == []

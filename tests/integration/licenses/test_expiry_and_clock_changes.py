@@ -251,3 +251,15 @@ def test_local_license_fixture_trial_starts_with_clock_in_past(local_license):
     local_license.write_trial("CAM")
     with checkout("CAM", **local_license.arguments) as lease:
         assert lease.valid
+
+
+def test_claim_that_fails_after_checkin_seeks_no_offline_license(local_license, monkeypatch):
+    """The renewal thread can be in the middle of a request when the lease is checked in."""
+    local_license.write_trial("F")
+    lease = checkout("F", **local_license.arguments)
+    lease.checkin()
+    leases = lease._session.leases
+    fallbacks = []
+    monkeypatch.setattr(leases, "fall_back_to_offline", fallbacks.extend)
+    leases.on_claim_failed(lease._record, "", now=0.0, is_final=False)
+    assert lease._record not in fallbacks
