@@ -14,6 +14,7 @@ Does not: licensing logic or third-party imports, except pywin32 for the Windows
     clock.py            a monotonic clock that includes system sleep
     console.py          terminals, pipes and logoff notifications
     browser.py          open a URL from a frozen application
+    extras.py           the pip argument that adds an extra to this installation
     addresses.py        local IP addresses
     machine.py          machine ID, network adapters and memory (firmware UUID: smbios.py)
     registry.py         the interface to the Windows registry
