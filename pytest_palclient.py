@@ -219,8 +219,8 @@ def local_license(
     """An issuer of node-locked licenses and trials. Each test starts with no trial history.
 
     If the test also has a signed ``triad``, both sign their licenses with the same key, so one
-    client can verify either. If the test moves the clock, any leases that it leaves open on trials
-    or expiring licenses are checked in.
+    client can verify either. If the test moves the clock, any leases that it leaves open on expired
+    trials or licenses are checked in.
     """
     _require_packages()
     from fakeserver.local_licenses import LocalLeaseTracker, LocalLicenses

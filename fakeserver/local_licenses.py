@@ -143,13 +143,13 @@ class LocalLeaseTracker:
         }
 
     def end_test(self) -> None:
-        """Check in the leases that the test left open, and wait for file access in progress."""
+        """Check in the test's expired leases, and wait for file access in progress."""
         deadline = monotonic() + TEARDOWN_TIMEOUT_S
         for session in _list_sessions():
             for lease in session.leases.list_offline_leases():
-                grant = lease.record.grant
-                records_use = grant.is_local and grant.license_expires
-                if records_use and lease.record.id not in self._ids_before_test:
+                # A valid lease stays open, because a later test may still use it.
+                has_expired = lease.record.grant.is_local and not lease.record.is_valid(monotonic())
+                if has_expired and lease.record.id not in self._ids_before_test:
                     session.checkin_later(lease.record.id)
             _wait_for_current_step(session.renewal_thread, deadline)
             # Tasks with the same key run one at a time, so this one waits for a running fallback.

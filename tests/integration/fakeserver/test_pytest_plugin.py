@@ -668,6 +668,10 @@ def test_leaves_trial_open(local_license, days):
     local_license.write_trial("F", days=3)
     open_leases.append(palclient.checkout("F", **local_license.arguments))
     local_license.move_clock(days=days)
+
+def test_valid_lease_is_still_open(local_license):
+    assert open_leases[0].valid
+    open_leases[0].checkin()
 """
 
 
