@@ -663,15 +663,15 @@ def test_checks_in_during_write(local_license, monkeypatch):
 def test_without_fixture():
     assert finished.wait(30)
 
-@pytest.mark.parametrize("days", [1, 4])
+@pytest.mark.parametrize("days", [4, 1])
 def test_leaves_trial_open(local_license, days):
     local_license.write_trial("F", days=3)
     open_leases.append(palclient.checkout("F", **local_license.arguments))
     local_license.move_clock(days=days)
 
 def test_valid_lease_is_still_open(local_license):
-    assert open_leases[0].valid
-    open_leases[0].checkin()
+    assert open_leases[-1].valid
+    open_leases[-1].checkin()
 """
 
 
