@@ -129,7 +129,7 @@ def share_lease(
         key = _LeaseSharingKey(arguments, environment, seat_spec, session.route.key, ini_path)
     checkout = partial(client.checkout, feature, version=version, count=count, **options)
     shared = key.get_or_create_manager().acquire(
-        user_id, checkout, limits, key, client, may_borrow=options.get("offline") != "never"
+        user_id, checkout, limits, key, client, offline=options.get("offline", "auto")
     )
     return SharedLease(shared, user_id)
 
@@ -240,6 +240,13 @@ class RefCountedLease:
         self.last_used_at = monotonic()
         self.wake: Callable[[], None] = lambda: None
 
+    def add_user(self, user_id: int) -> None:
+        """Add one caller's reference, and restart the idle timer if an open handle started it."""
+        self._clear_activity_if_unused()  # A ``busy()`` block can outlast its handle.
+        self.users[user_id] = None
+        if self.lease._record.touched_at < inf:  # noqa: SLF001
+            self.lease.touch()
+
     def remove_user(self, user_id: int) -> None:
         """Drop one caller's reference to the lease.
 
@@ -248,10 +255,10 @@ class RefCountedLease:
         if user_id in self.users:  # A handle's second check-in is not a use.
             self.last_used_at = monotonic()
             self.users.pop(user_id, None)
-            self.clear_activity_if_unused()
+            self._clear_activity_if_unused()
         self.wake()
 
-    def clear_activity_if_unused(self) -> None:
+    def _clear_activity_if_unused(self) -> None:
         """Stop the idle timer that earlier callers started, so that it cannot affect others."""
         record = self.lease._record  # noqa: SLF001
         # A lease that is already idle would otherwise reclaim a seat that nobody needs.
@@ -293,7 +300,7 @@ class SharedLeaseManager:
         key: _LeaseSharingKey,
         client: Client,
         *,
-        may_borrow: bool,
+        offline: str,
     ) -> RefCountedLease:
         """Add a user to the shared lease, restoring it or calling ``checkout`` if it is not valid.
 
@@ -301,8 +308,10 @@ class SharedLeaseManager:
         """
         started_at = monotonic()
         try:
-            self._wait_for_turn(limits, started_at, may_borrow=may_borrow)
-            shared = self.join(user_id) or self._restore(user_id, limits, started_at, key, client)
+            self._wait_for_turn(limits, started_at, may_borrow=offline != "never")
+            shared = self.join(user_id) or self._restore(
+                user_id, limits, started_at, key, client, offline=offline
+            )
             waited_s = monotonic() - started_at
             try:
                 shared = shared or self._check_out(user_id, checkout, limits, waited_s, key)
@@ -351,6 +360,8 @@ class SharedLeaseManager:
         started_at: float,
         key: _LeaseSharingKey,
         client: Client,
+        *,
+        offline: str,
     ) -> RefCountedLease | None:
         """Restore and join a lost lease that is still in use, or return None to check out anew.
 
@@ -373,11 +384,11 @@ class SharedLeaseManager:
             # Use this caller's configuration, as the lease's own may be outdated.
             context.config_loader = client._provider.config_loader  # noqa: SLF001
             remaining = self._get_remaining_time(limits, monotonic() - started_at)
-            flow = LostLeaseRestorer(record, remaining, override=None).flow()
+            flow = LostLeaseRestorer(record, remaining, offline).flow()
             # The master rejects the ID of a lease whose removal this process has yet to notice.
             with suppress(ProtocolError), self._record_timeout():
                 run(flow, context.session.transport, context.session.active_flows)
-            return self.join(user_id)
+        return self.join(user_id)
 
     @contextmanager
     def _record_timeout(self) -> Iterator[None]:
@@ -430,8 +441,7 @@ class SharedLeaseManager:
             shared = self.current
             if shared is None or not shared.lease.valid:
                 return None
-            shared.clear_activity_if_unused()  # A ``busy()`` block can outlast its handle.
-            shared.users[user_id] = None
+            shared.add_user(user_id)
             return shared
 
     def _start_sharing(self, lease: Lease, user_id: int, key: _LeaseSharingKey) -> RefCountedLease:

@@ -254,6 +254,7 @@ class LicenseSourceRefresher(_ServerSeatSwitcher):
         self._config_loader = self.lease_context.config_loader.copy_for_refresh(override)
         self._route: LicenseServerRoute | ConfigError  # Set by the reload: servers, or its error.
         self._limits = limits
+        self._offline = self.lease_context.offline
         self._started_at = monotonic()
         self._has_override = override is not None
 
@@ -293,7 +294,7 @@ class LicenseSourceRefresher(_ServerSeatSwitcher):
             )
         else:
             self.set_allowed_sources(
-                self.lease_context.offline,
+                self._offline,
                 may_wait=may_wait,
                 current_source=source,
                 has_borrowed_seats=bool(has_borrowed_seats),
@@ -339,7 +340,7 @@ class LicenseSourceRefresher(_ServerSeatSwitcher):
         Waits for half of ``timeout_s``, which leaves the other half for the servers.
         """
         context = self.lease_context
-        may_borrow = context.offline != "never" and context.session.has_servers
+        may_borrow = self._offline != "never" and context.session.has_servers
         has_server_seat = _get_current_source(self.record) is LicenseSource.SERVER
         if not may_borrow or has_server_seat or self._has_override:
             return False
@@ -433,6 +434,10 @@ class LicenseSourceRefresher(_ServerSeatSwitcher):
 
 class LostLeaseRestorer(LicenseSourceRefresher):
     """Refreshes a lost lease for a ``seat()`` call, without undoing an administrator's removal."""
+
+    def __init__(self, record: LeaseRecord, limits: CheckoutTimeouts, offline: str) -> None:
+        super().__init__(record, limits, override=None)
+        self._offline = offline
 
     def acquire_seats(self, call: ReroutingCall) -> Flow[None]:
         """Request the lease's seats again, unless it was removed. Raises PalError."""

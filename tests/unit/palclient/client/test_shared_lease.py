@@ -169,7 +169,7 @@ def test_queued_call_outlasts_idle_timeout_and_kept_handle(scenario, seat):
     scenario.call_later(IDLE_TIMEOUT_S + 20, lambda: other.checkin(wait=False))
     lease = seat(wait=None)
     assert lease.id == kept.id
-    assert scenario.stays_valid_over_time(lease, 10)
+    assert scenario.stays_valid_over_time(lease, IDLE_TIMEOUT_S + 1)
 
 
 def test_call_does_not_restore_lease_with_reacquire_never(scenario, seat):
@@ -208,3 +208,18 @@ def test_call_does_not_restore_lease_whose_removal_is_unconfirmed(
     scenario.simulation.advance(10)
     assert not kept.valid
     assert scenario.old_server.seats_in_use() == 1
+
+
+def test_calls_keep_touched_handle_from_becoming_idle(scenario, seat):
+    kept = seat()
+    kept.touch()
+    call_repeatedly(scenario, seat, 2 * IDLE_TIMEOUT_S, pause_s=IDLE_TIMEOUT_S * 0.6)
+    assert not scenario.events_of(palclient.Lost)
+
+
+def test_restoring_call_uses_its_own_offline_argument(scenario, seat):
+    kept = seat(offline="never")
+    go_idle(scenario, kept)
+    scenario.client.borrow("F", for_s=3600)
+    scenario.old_server.is_down = True
+    assert seat(timeout=1).is_borrowed
