@@ -406,11 +406,11 @@ class ConfigLoader:
         )
 
     def _import_transport(self) -> None:
-        """Import httpx with the deadline suspended, so that a slow import does not time out."""
+        """Import the transport with the deadline suspended, so that a slow import succeeds."""
         if "palclient.transport.network" not in sys.modules:
             self._import_finished_at = monotonic() + DEFAULT_LOAD_TIMEOUT_S
             try:
-                import palclient.transport.network  # noqa: F401
+                self.transport_factory.import_dependencies()
             finally:
                 self._import_finished_at = monotonic()
 

@@ -253,6 +253,13 @@ class TransportFactory:
             config.servername, trust, ca_digest, config.proxy.choice, self._publisher_keys
         )
 
+    def import_dependencies(self) -> None:
+        """Import the packages that `create_transport` needs. Raises ConfigError."""
+        import palclient.transport.network  # noqa: F401
+
+        _import_tenacity()
+        make_verifier(self._publisher_keys)
+
     def create_transport(self, key: RouteKey, *, validate_ca: bool = False) -> Transport:
         """Create the HTTP transport for the given connection settings. Raises ConfigError.
 

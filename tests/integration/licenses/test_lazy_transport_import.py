@@ -1,6 +1,7 @@
 """The HTTP transport is imported on first use, so a node-locked license or trial never loads it."""
 
 import pytest
+import trustme
 
 from palclient import Client, ConfigError
 from tests.support.fixtures.license_sources import start_one_seat_server
@@ -83,6 +84,28 @@ report_imports(palclient.checkout("CAM", timeout=1.2, **arguments))
     ):
         is_local, _ = read_import_report(child)
         assert is_local is False
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("module", ["tenacity", "cryptography"])
+def test_slow_import_is_not_reported_as_hung_ca_file(local_license, tmp_path, module):
+    trustme.CA().cert_pem.write_to_path(tmp_path / "ca.pem")
+    program = f"""
+import time, types
+class SlowImportFinder:
+    def find_spec(self, name, *_):
+        if name == {module!r}:
+            time.sleep(2)
+sys.meta_path.insert(0, SlowImportFinder())
+try:
+    palclient.Client("1@127.0.0.1", **arguments).checkout("CAM", timeout=1.5)
+except palclient.TriadUnavailable:
+    report_imports(types.SimpleNamespace(is_local=False))
+"""
+    arguments = {"tls": str(tmp_path / "ca.pem"), "publisher_keys": local_license.publisher_keys}
+    with start_application(program, arguments, tmp_path) as child:
+        _, network_modules = read_import_report(child)
+    assert "tenacity" in network_modules
 
 
 @pytest.mark.long
