@@ -11,7 +11,6 @@ Then open http://127.0.0.1:PORT/risk?value=100 for each cell.
 
 import copy
 import sys
-import threading
 from http.server import BaseHTTPRequestHandler
 from socketserver import ThreadingTCPServer
 from time import monotonic
@@ -22,24 +21,22 @@ import palclient
 FEATURE = "RISK_IND80"
 RETRY_INTERVAL_S = 15
 
-# Both are indexed by SERVERNAME. An outage is the time of the next attempt, and the last error.
-locks: dict[str | None, threading.Lock] = {}
-outages: dict[str | None, tuple[float, palclient.TriadUnavailable]] = {}
+# For each SERVERNAME: the time of the next attempt, and the last error.
+outages: dict[str, tuple[float, palclient.TriadUnavailable]] = {}
 
 
 def acquire_seat(servers: str | None) -> palclient.Lease:
-    """Return the shared seat. In an outage, only the first of many cells waits for the servers."""
-    with locks.setdefault(servers, threading.Lock()):
-        if servers in outages:
-            retry_at, failure = outages[servers]
-            if monotonic() < retry_at:
-                # Raising the same object again would lengthen its traceback with every cell.
-                raise copy.copy(failure)
-        try:
-            return palclient.seat(FEATURE, servers=servers, timeout=5)
-        except palclient.TriadUnavailable as error:
-            outages[servers] = (monotonic() + RETRY_INTERVAL_S, error)
-            raise
+    """Return the shared seat. In an outage, only the first of many cells wait for the servers."""
+    if outage := outages.get(str(servers)):
+        retry_at, failure = outage
+        if monotonic() < retry_at:
+            # Raising the same object again would lengthen its traceback with every cell.
+            raise copy.copy(failure)
+    try:
+        return palclient.seat(FEATURE, servers=servers, timeout=5)
+    except palclient.TriadUnavailable as error:
+        outages[str(servers)] = (monotonic() + RETRY_INTERVAL_S, error)
+        raise
 
 
 def risk(value: float, servers: str | None = None) -> float:

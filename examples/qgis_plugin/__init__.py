@@ -85,6 +85,8 @@ class SurveyPlugin:
                 )
             finally:
                 self.is_acquiring = False
+            if not self.actions:  # QGIS has unloaded the plugin in the meantime.
+                self.unload()
         return self.lease
 
 

@@ -4,6 +4,7 @@ Name your copy after your company, because all plugins in a host share their top
 """
 
 import copy
+import logging
 import threading
 from time import monotonic
 from typing import Any
@@ -56,6 +57,7 @@ class PluginLicense:
             # Queue briefly, because the server may still count this lease's previous seat.
             self._lease.refresh(wait=QUEUE_WAIT_S)
         except palclient.PalError as error:
+            logging.getLogger(__name__).warning("No license for %s: %s", self._feature, error)
             self._failure = error
             self._retry_at = monotonic() + RETRY_INTERVAL_S
             raise

@@ -94,7 +94,7 @@ def test_cells_wait_for_dead_servers_once_in_15_seconds(request, example, checko
 
     def time_out(*_, **__):
         time.sleep(0.02)  # Lets the other threads arrive.
-        clock.return_value += 5
+        clock.return_value = 105.0
         raise NoServerReachable("No server responded.")
 
     def traceback_length(value):
@@ -105,9 +105,12 @@ def test_cells_wait_for_dead_servers_once_in_15_seconds(request, example, checko
     checkout.side_effect = time_out
     with ThreadPoolExecutor(8) as pool:
         list(pool.map(traceback_length, range(12)))
+    # The bridge's first eight cells all call seat(), where they wait together.
+    assert checkout.call_count <= (8 if example == "bridge" else 1)
+    checkout.reset_mock()
     clock.return_value += 14
     assert traceback_length(1) == traceback_length(2)
-    assert checkout.call_count == 1
+    checkout.assert_not_called()
 
     checkout.side_effect = None
     clock.return_value += 1
@@ -144,7 +147,7 @@ def test_cell_refreshes_lost_lease(guide, checkout, lease):
     assert checkout.call_count == 1
 
 
-def test_failed_refresh_is_remembered_until_lease_recovers(guide, lease):
+def test_failed_refresh_is_remembered_until_lease_recovers(guide, lease, caplog):
     guide["risk"](100)
     error = NoServerReachable("Down.")
     lease.valid = False
@@ -153,6 +156,7 @@ def test_failed_refresh_is_remembered_until_lease_recovers(guide, lease):
         guide["risk"](100)
     assert guide["status"]() == error.user_message
     assert lease.refresh.call_count == 1
+    assert caplog.text.count("Down.") == 1
 
     lease.valid = True
     assert guide["risk"](100) == 5
@@ -206,3 +210,9 @@ def test_qgis_plugin_shows_license_window_only_if_refresh_fails(plugin, lease):
     lease.refresh.side_effect = NoServerReachable("Down.")
     assert not plugin.ensure_license()
     show_license.assert_called_once()
+
+
+def test_qgis_plugin_checks_in_if_unloaded_while_acquiring(plugin, checkout, lease):
+    checkout.side_effect = lambda *_, **__: plugin.unload() or lease
+    assert not plugin.ensure_license()
+    lease.checkin.assert_called_once()
