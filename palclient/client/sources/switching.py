@@ -42,7 +42,9 @@ from palclient.directories import has_borrowed_files
 from palclient.errors import (
     CheckoutTimeout,
     ConfigError,
+    LeaseLost,
     PalError,
+    ProtocolError,
     SeatsTaken,
     TriadUnavailable,
 )
@@ -187,6 +189,8 @@ class OfflineLicenseFallback(_LicenseSourceSwitcher):
 class _ServerSeatSwitcher(_LicenseSourceSwitcher):
     """Switches an active lease to the first available license source, including the servers."""
 
+    replaces_removed_seat = True
+
     def can_switch_to(self, local_license: LocalLicense, remaining_s: float) -> bool:  # noqa: ARG002
         return self.record.borrow_operation is None
 
@@ -194,7 +198,6 @@ class _ServerSeatSwitcher(_LicenseSourceSwitcher):
         """Request seats from ``call.session``, and switch the lease to them. Raises PalError."""
         record = self.record
         target = call.session
-        original_grant = record.grant
         is_same_session = target is self.lease_context.session
         if is_same_session and _get_current_source(record) is LicenseSource.SERVER:
             return
@@ -205,6 +208,20 @@ class _ServerSeatSwitcher(_LicenseSourceSwitcher):
             and _get_current_source(record) is None
             and target.leases.is_reclaiming(record)
         )
+        try:
+            yield from self._transfer_lease(call, is_reclaiming=is_reclaiming)
+        except ProtocolError as error:
+            # The master rejects the ID of a removed seat, which the renewal thread may not know.
+            was_removed = is_reclaiming and error.code == LeaseLost.code
+            if not (was_removed and self.replaces_removed_seat):
+                raise
+            yield from self._transfer_lease(call, is_reclaiming=False)
+
+    def _transfer_lease(self, call: ReroutingCall, *, is_reclaiming: bool) -> Flow[None]:
+        """Get seats under the lease's checkout ID if ``is_reclaiming``, or else under a new one."""
+        record = self.record
+        target = call.session
+        original_grant = record.grant
 
         def has_seat() -> bool:
             # The renewal thread may get a seat first, in which case it also emits the event.
@@ -434,6 +451,8 @@ class LicenseSourceRefresher(_ServerSeatSwitcher):
 
 class LostLeaseRestorer(LicenseSourceRefresher):
     """Refreshes a lost lease for a ``seat()`` call, without undoing an administrator's removal."""
+
+    replaces_removed_seat = False
 
     def __init__(self, record: LeaseRecord, limits: CheckoutTimeouts, offline: str) -> None:
         super().__init__(record, limits, override=None)

@@ -299,6 +299,21 @@ def test_refresh_gets_new_seat_after_removal_by_administrator(app):
     assert lease.valid
 
 
+def test_refresh_gets_new_seat_before_removal_is_reported(app):
+    """The lease is invalid, but the renewal thread has yet to learn that its ID is rejected."""
+    lease = app.checkout()
+    user = lease._record.holder.user
+    app.server.run(app.server.admin.remove(feature="F", user=user, host=None, force=True))
+    app.simulation._run_while(lambda: lease.valid, inf)
+
+    lease.refresh()
+    app.simulation.advance(2 * TTL_S)
+    assert lease.valid
+    assert app.server.seats_in_use() == 1
+    lease.checkin()
+    assert app.server.seats_in_use() == 0
+
+
 def test_refresh_reports_same_seat_if_server_kept_lost_lease(app):
     """Renewals reach the server, but the responses are lost, so only the client sees an expiry."""
     lease = app.checkout()
