@@ -6,6 +6,7 @@
 .PHONY: test-dialogs-windows test-desktop test-frozen test-restart test-proxies test-windows
 .PHONY: test-windows-system test-refusals test-powershell test-hosts linkcheck release-check
 .PHONY: test-clusters host-tools test-partial-failures test-handovers test-archive venv-engines
+.PHONY: test-plugins
 
 define HELP_ALL
 
@@ -22,6 +23,7 @@ Specialized tests; each target installs the tools that it needs
   test-proxies          checkouts through tinyproxy, nginx and haproxy
   test-restart          running clients recover as well as restarted ones (Linux; 1 min)
   test-desktop          the dialogs and the GUI examples
+  test-plugins          the example plugins in LibreOffice Calc and QGIS (Debian, root; 6 min)
   test-frozen           frozen applications (PyInstaller, cx_Freeze)
   test-clusters         process pools, Dask, Ray, gunicorn and Celery (5 min), and Slurm
                         if it is installed (Debian: apt install slurm-wlm munge)
@@ -275,6 +277,22 @@ test-desktop: test-gui
 
 test-frozen: desktop-tools
 	$(DESKTOP)/bin/python -m pytest tests/system/packaging/frozen
+
+PLUGIN_HOSTS := libreoffice-calc libreoffice-dev python3-uno qgis python3-qgis \
+    python3-cryptography xvfb openbox fonts-dejavu-core
+
+# The wheels are collected first, because the tests cannot reach the network.
+# PALCLIENT_REWRITE=1 also updates the screenshot in docs/howto.
+test-plugins: $(READY)
+	@test "$$(id -u)" = 0 && command -v apt-get >/dev/null || \
+	    { echo 'Run this target as root on Debian, for example in a virtual machine.' >&2; exit 1; }
+	@test "$$(dpkg -s $(PLUGIN_HOSTS) 2>/dev/null | grep -c 'ok installed$$')" = $(words $(PLUGIN_HOSTS)) || \
+	    { apt-get update -qq && DEBIAN_FRONTEND=noninteractive \
+	        apt-get install -qq -y --no-install-recommends $(PLUGIN_HOSTS); }
+	@rm -rf build/plugin-wheels
+	$(BIN)/python -m pip wheel -qq --wheel-dir build/plugin-wheels '.[signing,tls]'
+	PLUGIN_WHEELS="$$PWD/build/plugin-wheels" sh tools/isolate_network.sh \
+	    $(BIN)/python -m pytest tests/system/plugins
 
 # HISTORIES=50 SEED=100 adds random histories. Without --real, they would use a virtual clock.
 test-restart: $(READY)
