@@ -7,18 +7,17 @@ satisfy MAX, BORROW_LOWWATER and RESERVE, and leave enough seats for the checkou
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import chain
-from math import inf
 
 from palclient.licenses.versions import version_key
 from palserver.licensing.allocation.eligibility import (
     describe_seat_requirements,
-    find_eligible_seats,
-    licensed_spans,
 )
 from palserver.licensing.allocation.free_seats import FreeSeatCounter, SeatAvailability
+from palserver.licensing.allocation.pool_view import ANY_VERSION, PoolView
+from palserver.licensing.allocation.queue_rules import QueueRules
 from palserver.licensing.allocation.seat_selector import (
     SeatRelocation,
     SeatSelector,
@@ -27,16 +26,11 @@ from palserver.licensing.allocation.seat_selector import (
 from palserver.licensing.rules.borrowing import (
     check_borrow_lowwater,
 )
-from palserver.licensing.rules.option_rules import OptionsFileRuleIndex
-from palserver.licensing.tracking.queue import QUEUED_PREFIX, CheckoutWaitQueue
-from palserver.licensing.tracking.seat_counts import HeldSeatCounts
 from palserver.licensing.tracking.sharing import (
     MAX_REGROUPED_MEMBERS,
     SUITE_PREFIX,
-    SharingGroupIndex,
     group_name,
 )
-from palserver.model import timing
 from palserver.model.fast_dataclass import fast_dataclass
 from palserver.model.license_lines import (
     PoolLicenseLine,
@@ -46,13 +40,9 @@ from palserver.model.license_lines import (
     has_overlapping_orders,
     lines_for_seats,
 )
-from palserver.model.node_config import NodeConfig
-from palserver.model.problems import ApiResponse, problem_response
+from palserver.model.problems import ApiResponse
 from palserver.model.requests import Checkout
-from palserver.model.seats import SeatGrant, SeatRecord, SeatTable, require_grant
-
-_ANY_VERSION = "0"
-"""Matches every license line. Used for suites, where only the component's version matters."""
+from palserver.model.seats import SeatGrant, SeatRecord, require_grant
 
 
 @fast_dataclass
@@ -86,20 +76,13 @@ class SeatAllocation:
         return len(self.seat_indexes) - (len(self.released_indexes) if self.group_owner else 0)
 
 
-@fast_dataclass
-class SeatAllocator:
-    """Allocates seats to a checkout, given the holders and queues at Unix time ``wall_s``.
+class SeatAllocator(PoolView):
+    """Allocates seats to a checkout, given the current holders and queues."""
 
-    ``counts`` is None if the options file has no MAX, RESERVE or LINGER rule.
-    """
-
-    config: NodeConfig
-    rules: OptionsFileRuleIndex | None
-    table: SeatTable
-    counts: HeldSeatCounts | None
-    queue: CheckoutWaitQueue
-    groups: SharingGroupIndex
-    wall_s: float
+    @property
+    def queue_rules(self) -> QueueRules:
+        """The rules that decide which queued checkouts come first."""
+        return QueueRules(pools=self)
 
     def plan(
         self, request: Checkout, eligible: Mapping[str, list[SeatSpan]]
@@ -141,9 +124,13 @@ class SeatAllocator:
 
         # Tell a waiting client about an alternative that can serve it eventually.
         def rank(suite: str) -> tuple[int, bool, bool]:
-            suite_request = replace(request, feature=suite, version=_ANY_VERSION)
-            is_unusable = bool(suite) and self._is_blocked_in_empty_pool(suite_request)
-            return errors[suite].status, self._is_large_enough(request, suite), not is_unusable
+            suite_request = replace(request, feature=suite, version=ANY_VERSION)
+            is_unusable = bool(suite) and self.queue_rules.is_blocked_in_empty_pool(suite_request)
+            return (
+                errors[suite].status,
+                self.queue_rules.is_large_enough(request, suite),
+                not is_unusable,
+            )
 
         retryable = [suite for suite, error in errors.items() if "retry_after_s" in error.body]
         return errors[max(retryable, key=rank)]
@@ -165,27 +152,6 @@ class SeatAllocator:
         assigned = sorted([*allocation.seat_indexes, *relocated])
         licensed = self.list_licensed_spans(allocation.request.feature)
         return has_overlapping_orders(lines_for_seats(licensed, assigned))
-
-    def split_by_pool(
-        self, request: Checkout, suite: str, spans: list[SeatSpan]
-    ) -> list[tuple[Checkout, list[SeatSpan]]] | ApiResponse:
-        """Return a ``(request, eligible seats)`` pair for each pool that a checkout draws from.
-
-        A feature that is licensed through a suite (a product bundle) also consumes a seat of the
-        suite. ``suite`` is "" otherwise. Return an error if the client may not use the suite.
-        """
-        if not suite:
-            return [(request, spans)]
-        suite_request = replace(
-            request, id=SUITE_PREFIX + request.id, feature=suite, version=_ANY_VERSION
-        )
-        eligible = find_eligible_seats(suite_request, self.config, self.rules, self.wall_s)
-        if isinstance(eligible, ApiResponse):
-            return eligible
-        # The suite's seats must come from the same license file lines as the feature's.
-        sources = {span.line.source for span in spans}
-        suite_spans = [span for span in eligible.get("", ()) if span.line.source in sources]
-        return [(request, spans), (suite_request, suite_spans)]
 
     def _allocate_feature_and_suite(
         self, request: Checkout, suite: str, spans: list[SeatSpan]
@@ -221,7 +187,7 @@ class SeatAllocator:
             if may_share and span.line.shared_by is not None:
                 shareable_spans.setdefault(span.line.shared_by, []).append(span)
         # MAX also limits the request itself, even if its group already holds enough seats.
-        if shareable_spans and (max_error := self._check_max_rules(request, None)):
+        if shareable_spans and (max_error := self.check_max_rules(request, None)):
             return max_error
         pool_lines = self.config.lines.get(request.feature, ())
         joinable_groups = [
@@ -407,7 +373,7 @@ class SeatAllocator:
         # Set seats aside for checkouts queued earlier, or newcomers would take every seat freed
         # between their polls. A long queue implies a full pool, for which this loop is skipped.
         if available.free > 0 and available.allowed >= needed.count:
-            for queued in self._queued_ahead(request):
+            for queued in self.queue_rules.queued_ahead(request):
                 for_queued = counter.get_availability(queued)
                 blocked_by_reserve = for_queued.allowed < queued.count <= for_queued.free
                 if for_queued.allowed > 0 and not blocked_by_reserve:
@@ -456,10 +422,6 @@ class SeatAllocator:
             joined_group=group_owner.group if group_owner else "",
         )
 
-    def list_licensed_spans(self, feature: str) -> list[SeatSpan]:
-        """Return the ranges of a feature's seats that are licensed now."""
-        return licensed_spans(feature, self.config, self.rules, self.wall_s)
-
     def _pool_full_error(self, request: Checkout, selector: SeatSelector) -> ApiResponse:
         """Build the error for a full pool, reporting how many seats are in use.
 
@@ -483,7 +445,7 @@ class SeatAllocator:
         )
         # The debug log shows only the title, whose default says that all seats are taken.
         fields = {"title": "Too few seats are available"} if in_use < total else {}
-        return self._retryable_error(
+        return self.retryable_error(
             "seats-taken", detail, feature=feature, in_use=in_use, total=total, **fields
         )
 
@@ -513,97 +475,7 @@ class SeatAllocator:
             return None
         total = count_seats(licensed)
         in_use = self.table.seats_in_use(feature)
-        return self._retryable_error(
-            "reserved", detail, feature=feature, in_use=in_use, total=total
-        )
-
-    def _queued_ahead(self, request: Checkout) -> Iterator[Checkout]:
-        """Yield the checkouts that have waited longer than ``request`` for the same seats.
-
-        Those blocked by a quota or by other users' reservations are skipped, so that they do not
-        hold up the queue. If DRAW is sold in the suite OFFICE, a checkout waiting for DRAW also
-        needs an OFFICE seat, and so counts as waiting for OFFICE.
-        """
-        if not self.queue.by_feature:
-            return
-        pool = request.feature
-        request_order = self._queue_order(request.id.removeprefix(SUITE_PREFIX))
-        for feature, entries in self.queue.by_feature.items():
-            suites = [line.suite for line in self.config.lines.get(feature, ())]
-            if feature != pool and pool not in suites:
-                continue
-            for entry in entries.values():
-                queued = entry.request
-                if self._queue_order(queued.id) >= request_order:
-                    break
-                if feature == pool:
-                    if not self._is_blocked_by_rules(queued, suites):
-                        yield queued
-                elif not self._is_blocked_by_rules(queued, suites=[pool]):
-                    yield replace(queued, feature=pool, version=_ANY_VERSION)
-
-    def _queue_order(self, checkout_id: str) -> float:
-        """Return a queued checkout's sequence number, or infinity if it is not queued."""
-        record = self.table.first_seat(QUEUED_PREFIX + checkout_id)
-        return record.seq if record else inf
-
-    def _is_blocked_by_rules(self, request: Checkout, suites: list[str]) -> bool:
-        """Whether a MAX or RESERVE rule currently prevents a queued checkout from getting seats.
-
-        ``suites`` lists the product bundles that license the feature, with "" for a standalone
-        license. Any one of them is enough, so they only block the checkout if all are blocked, or
-        if the rules leave none that could ever serve it.
-        """
-        if self._violates_max_or_reserve(request):
-            return True
-        suite_requests = [
-            replace(request, feature=suite, version=_ANY_VERSION) for suite in set(suites) - {""}
-        ]
-        blocked = list(filter(self._violates_max_or_reserve, suite_requests))
-        if blocked and len(blocked) == len(set(suites)):
-            return True
-        unusable = {suite.feature for suite in blocked if self._is_blocked_in_empty_pool(suite)}
-        if not unusable:
-            return False
-        return not any(self._is_large_enough(request, suite) for suite in set(suites) - unusable)
-
-    def _is_blocked_in_empty_pool(self, request: Checkout) -> bool:
-        """Whether MAX or RESERVE would hold the checkout back even if all seats were free."""
-        licensed = self.list_licensed_spans(request.feature)
-        counter = FreeSeatCounter(self.table, self.groups, request.feature, licensed, self.counts)
-        exceeds_max = self._check_max_rules(request, None) is not None
-        return exceeds_max or counter.exceeds_unreserved_seats(request)
-
-    def _is_large_enough(self, request: Checkout, suite: str) -> bool:
-        """Whether a suite, or "" for the standalone license, has enough seats if all are free."""
-        eligible = find_eligible_seats(request, self.config, self.rules, self.wall_s)
-        if isinstance(eligible, ApiResponse):
-            return False
-        pool_requests = self.split_by_pool(request, suite, eligible.get(suite, []))
-        return not isinstance(pool_requests, ApiResponse) and all(
-            count_seats(spans, self.list_licensed_spans(pool_request.feature)) >= request.count
-            for pool_request, spans in pool_requests
-        )
-
-    def could_keep_seat_idle(
-        self, request: Checkout, eligible: Mapping[str, list[SeatSpan]]
-    ) -> bool:
-        """Whether queueing a suite's component could withhold a seat that it cannot use.
-
-        The queue sets aside a seat of both the component and the suite. If the suite's seats are
-        shared or the component's seats linger, one of these pools can stay full while other
-        checkouts could use the seat in the other. The suite may also have unsuitable seats.
-        """
-        suites = {line.suite for line in self.config.lines.get(request.feature, ())} - {""}
-        if suites and self.rules is not None and self.rules.linger_s(request.feature):
-            return True
-        for suite in suites:
-            pool_requests = self.split_by_pool(request, suite, eligible.get(suite, []))
-            usable = [] if isinstance(pool_requests, ApiResponse) else pool_requests[-1][1]
-            spans = [span for span in self.list_licensed_spans(suite) if span.seats]
-            if any(span not in usable or span.line.shared_by is not None for span in spans):
-                return True
-        return False
+        return self.retryable_error("reserved", detail, feature=feature, in_use=in_use, total=total)
 
     def check_usage_limits(self, request: Checkout) -> ApiResponse | None:
         """Return an error if the checkout would exceed a MAX quota, or usage is not yet known.
@@ -617,8 +489,8 @@ class SeatAllocator:
         # Partial counts could let a client exceed its limit or take a reserved seat.
         if not counts.is_complete and counts.rules.needs_counts_for(request.feature):
             detail = "The master is still counting the seats in use to enforce the options file."
-            return self._retryable_error("overloaded", detail)
-        return self._check_max_rules(request, counts)
+            return self.retryable_error("overloaded", detail)
+        return self.check_max_rules(request, counts)
 
     def check_borrow_lowwater(
         self, request: Checkout, licensed: list[SeatSpan]
@@ -629,53 +501,6 @@ class SeatAllocator:
         total = count_seats(span for span in licensed if not span.line.is_overdraft)
         borrowed = self.table.count_borrowed(request.feature)
         return check_borrow_lowwater(request, total, borrowed, self.rules)
-
-    def _violates_max_or_reserve(self, request: Checkout) -> bool:
-        """Whether the checkout would exceed a MAX rule, or would need seats reserved for others."""
-        feature = request.feature
-        counts = self.counts
-        if counts is None or not counts.rules.has_max_or_reserve(feature):
-            return False
-        if self._check_max_rules(request, counts):
-            return True
-        licensed = self.list_licensed_spans(feature)
-        counter = FreeSeatCounter(self.table, self.groups, feature, licensed, counts)
-        available = counter.get_availability(request)
-        are_free_seats_reserved = available.allowed < request.count <= available.free
-        return are_free_seats_reserved or counter.exceeds_unreserved_seats(request)
-
-    def _check_max_rules(
-        self, request: Checkout, counts: HeldSeatCounts | None
-    ) -> ApiResponse | None:
-        """Return an error if the checkout would exceed a seat quota (MAX) in the options file.
-
-        If ``counts`` is None, seats already held are ignored and only the request is checked.
-        """
-        feature = request.feature
-        rules = self.rules
-        client = request.client
-        if rules is None or not rules.has_max_or_reserve(feature):
-            return None
-        for limit in rules.get_quotas(feature, client).limits:
-            held = counts.count_toward_limit(feature, limit, requester=client) if counts else 0
-            if held + request.count > limit.seats:
-                detail = (
-                    f"Line {limit.line} of the options file limits {limit.type} {limit.name} to"
-                    f" {limit.seats} seats of {feature!r} ({held} in use)."
-                )
-                return self._retryable_error(
-                    "over-max", detail, feature=feature, in_use=held, total=limit.seats
-                )
-        return None
-
-    def _retryable_error(self, error_type: str, detail: str, **fields: object) -> ApiResponse:
-        """Build an error with ``retry_after_s``. Only such errors allow a checkout to be queued."""
-        return problem_response(
-            error_type,
-            detail,
-            **fields,
-            retry_after_s=timing.queue_poll_interval_s(self.config.ttl_s),
-        )
 
 
 def contains_seat(spans: Sequence[SeatSpan], index: int) -> bool:

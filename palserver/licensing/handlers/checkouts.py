@@ -153,7 +153,9 @@ class CheckoutHandler:
             is_pool_full = "retry_after_s" in plan.body and plan.status != BUSY_RESPONSE.status
             others = self._count_queued_others(request) if is_pool_full else 0
             # The count makes a lost lease queue, which must not keep a seat idle.
-            if others and (request.queue or not allocator.could_keep_seat_idle(request, eligible)):
+            if others and (
+                request.queue or not allocator.queue_rules.could_keep_seat_idle(request, eligible)
+            ):
                 plan = ApiResponse(status=plan.status, body={**plan.body, "queued": others})
             return self._queue_or_deny(request, plan, now)
         return plan, request.replaces if conversion else ""

@@ -47,7 +47,7 @@ from palclient.core.seat_files import BorrowedSeatRecord
 from palclient.licenses.file.signing import SignatureStatus
 from palclient.transport import signed
 from palserver.licensing import term_state
-from palserver.licensing.allocation import allocator
+from palserver.licensing.allocation import allocator, queue_rules
 from palserver.licensing.handlers.checkouts import CheckoutHandler
 from palserver.licensing.term_state import MasterTermState
 from palserver.licensing.tracking.queue import is_queue_record
@@ -833,7 +833,7 @@ _ALL = (
     ),
     SafeguardMutation(
         rule="first come, first served",
-        apply=_patch_attribute(allocator.SeatAllocator, "_queued_ahead", lambda *_: ()),
+        apply=_patch_attribute(queue_rules.QueueRules, "queued_ahead", lambda *_: ()),
         scenario="queue_order_after_failover",
     ),
     SafeguardMutation(
