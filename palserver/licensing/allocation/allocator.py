@@ -7,13 +7,14 @@ satisfy MAX, BORROW_LOWWATER and RESERVE, and leave enough seats for the checkou
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain
 
 from palclient.licenses.versions import version_key
 from palserver.licensing.allocation.eligibility import (
     describe_seat_requirements,
+    find_eligible_seats,
 )
 from palserver.licensing.allocation.free_seats import FreeSeatCounter, SeatAvailability
 from palserver.licensing.allocation.pool_view import ANY_VERSION, PoolView
@@ -23,9 +24,11 @@ from palserver.licensing.allocation.seat_selector import (
     SeatSelector,
     line_covers_grant,
 )
+from palserver.licensing.allocation.suite_queue import SuiteQueueScan, has_own_seat, may_pass_queue
 from palserver.licensing.rules.borrowing import (
     check_borrow_lowwater,
 )
+from palserver.licensing.tracking.queue import CheckoutWaitQueue
 from palserver.licensing.tracking.sharing import (
     MAX_REGROUPED_MEMBERS,
     SUITE_PREFIX,
@@ -373,11 +376,8 @@ class SeatAllocator(PoolView):
         # Set seats aside for checkouts queued earlier, or newcomers would take every seat freed
         # between their polls. A long queue implies a full pool, for which this loop is skipped.
         if available.free > 0 and available.allowed >= needed.count:
-            for queued in self.queue_rules.queued_ahead(request):
-                for_queued = counter.get_availability(queued)
-                blocked_by_reserve = for_queued.allowed < queued.count <= for_queued.free
-                if for_queued.allowed > 0 and not blocked_by_reserve:
-                    counter.set_aside(queued, min(queued.count, for_queued.allowed))
+            for queued in self._queued_ahead(request, _get_suite(spans)):
+                if counter.set_aside_available(queued):
                     available = counter.get_availability(needed)
                     if available.allowed < needed.count:
                         break
@@ -394,6 +394,34 @@ class SeatAllocator(PoolView):
             indexes, relocations = selection
             return SeatAllocation(request=request, seat_indexes=indexes, relocations=relocations)
         return self._pool_full_error(request, selector)
+
+    def _queued_ahead(self, request: Checkout, suite: str) -> Iterator[Checkout]:
+        """Return the queued checkouts to leave seats for, if ``request`` is served by ``suite``."""
+        if suite and may_pass_queue(self, request, suite):
+            allocation = self.plan_suite_seats(request, suite)
+            if allocation is not None and not allocation.seat_indexes:
+                scan = SuiteQueueScan(self, request, suite)
+                return scan.queued_ahead(lambda queued: self._can_get_suite(queued, suite))
+        return self.queue_rules.queued_ahead(request)
+
+    def _can_get_suite(self, queued: Checkout, suite: str) -> bool:
+        """Whether a checkout that `SuiteQueueScan` has not ruled out would get the suite now."""
+        if has_own_seat(self, queued, suite):
+            return self.plan_suite_seats(queued, suite) is not None
+        # The scan found that the queue leaves it a seat. Checking again would take quadratic time.
+        without_queue = replace(self, queue=CheckoutWaitQueue(()))
+        return without_queue.plan_suite_seats(queued, suite) is not None
+
+    def plan_suite_seats(self, request: Checkout, suite: str) -> SeatAllocation | None:
+        """Allocate only the suite's seats for a component's checkout; None if it gets none now."""
+        eligible = find_eligible_seats(request, self.config, self.rules, self.wall_s)
+        if isinstance(eligible, ApiResponse) or suite not in eligible:
+            return None
+        pool_requests = self.split_by_pool(request, suite, eligible[suite])
+        if isinstance(pool_requests, ApiResponse):
+            return None
+        allocation = self._allocate_in_pool(*pool_requests[-1])
+        return None if isinstance(allocation, ApiResponse) else allocation
 
     def create_selector(
         self,
@@ -487,7 +515,7 @@ class SeatAllocator(PoolView):
         if counts is None:
             return None
         # Partial counts could let a client exceed its limit or take a reserved seat.
-        if not counts.is_complete and counts.rules.needs_counts_for(request.feature):
+        if self.is_counting_seats(request.feature):
             detail = "The master is still counting the seats in use to enforce the options file."
             return self.retryable_error("overloaded", detail)
         return self.check_max_rules(request, counts)
@@ -501,6 +529,11 @@ class SeatAllocator(PoolView):
         total = count_seats(span for span in licensed if not span.line.is_overdraft)
         borrowed = self.table.count_borrowed(request.feature)
         return check_borrow_lowwater(request, total, borrowed, self.rules)
+
+
+def _get_suite(spans: Sequence[SeatSpan]) -> str:
+    """Return the suite that licenses one alternative's seats, or "" if there is none."""
+    return spans[0].line.suite if spans else ""
 
 
 def contains_seat(spans: Sequence[SeatSpan], index: int) -> bool:

@@ -88,6 +88,20 @@ class FreeSeatCounter:
                 reservation_ids = self._matching_reservations(grant.holder_with_metadata)
                 self._simulate_usage({grant.requirement: 1}, reservation_ids, sign=-1)
 
+    @property
+    def is_full(self) -> bool:
+        """Whether every seat is held or set aside."""
+        return self._total_free <= 0
+
+    def set_aside_available(self, queued: Checkout) -> bool:
+        """Set aside the free seats that a queued checkout may claim; return whether it has any."""
+        available = self.get_availability(queued)
+        blocked_by_reserve = available.allowed < queued.count <= available.free
+        if available.allowed <= 0 or blocked_by_reserve:
+            return False
+        self.set_aside(queued, min(queued.count, available.allowed))
+        return True
+
     def set_aside(self, request: Checkout, seats: int) -> None:
         """Count ``seats`` more seats as held, on behalf of the queued ``request``."""
         requirement = request.version, bool(request.for_s)

@@ -69,6 +69,13 @@ class PoolView:
         suite_spans = [span for span in eligible.get("", ()) if span.line.source in sources]
         return [(request, spans), (suite_request, suite_spans)]
 
+    def is_counting_seats(self, feature: str) -> bool:
+        """Whether the feature's rules depend on seat counts that are not yet complete."""
+        counts = self.counts
+        if counts is None or counts.is_complete:
+            return False
+        return counts.rules.needs_counts_for(feature)
+
     def check_max_rules(
         self, request: Checkout, counts: HeldSeatCounts | None
     ) -> ApiResponse | None:

@@ -6,8 +6,9 @@ position there, but lets others pass.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
+from itertools import chain
 from math import inf
 
 from palserver.licensing.allocation.eligibility import (
@@ -27,6 +28,8 @@ from palserver.model.license_lines import (
 from palserver.model.problems import ApiResponse
 from palserver.model.requests import Checkout
 
+_SkipTest = Callable[[Checkout], bool]
+
 
 @fast_dataclass
 class QueueRules:
@@ -34,32 +37,44 @@ class QueueRules:
 
     pools: PoolView
 
-    def queued_ahead(self, request: Checkout) -> Iterator[Checkout]:
+    def queued_ahead(self, request: Checkout, skip: _SkipTest | None = None) -> Iterator[Checkout]:
         """Yield the checkouts that have waited longer than ``request`` for the same seats.
 
         Those blocked by a quota or by other users' reservations are skipped, so that they do not
         hold up the queue. If DRAW is sold in the suite OFFICE, a checkout waiting for DRAW also
-        needs an OFFICE seat, and so counts as waiting for OFFICE.
+        needs an OFFICE seat, and so counts as waiting for OFFICE. ``skip`` selects further
+        checkouts to omit, before their rules are evaluated.
         """
-        if not self.pools.queue.by_feature:
-            return
-        pool = request.feature
-        request_order = self._queue_order(request.id.removeprefix(SUITE_PREFIX))
-        for feature, entries in self.pools.queue.by_feature.items():
-            suites = [line.suite for line in self.pools.config.lines.get(feature, ())]
-            if feature != pool and pool not in suites:
-                continue
-            for entry in entries.values():
-                queued = entry.request
-                if self._queue_order(queued.id) >= request_order:
-                    break
-                if feature == pool:
-                    if not self._is_blocked_by_rules(queued, suites):
-                        yield queued
-                elif not self._is_blocked_by_rules(queued, suites=[pool]):
-                    yield replace(queued, feature=pool, version=ANY_VERSION)
+        if self.pools.queue.by_feature:
+            yield from chain.from_iterable(self.list_queues_ahead(request, skip))
 
-    def _queue_order(self, checkout_id: str) -> float:
+    def list_queues_ahead(
+        self, request: Checkout, skip: _SkipTest | None = None
+    ) -> list[Iterator[Checkout]]:
+        """Return the checkouts of `queued_ahead` separately for each feature, in arrival order."""
+        return [self._iter_queue(feature, request, skip) for feature in self.pools.queue.by_feature]
+
+    def _iter_queue(
+        self, feature: str, request: Checkout, skip: _SkipTest | None
+    ) -> Iterator[Checkout]:
+        pool = request.feature
+        suites = [line.suite for line in self.pools.config.lines.get(feature, ())]
+        if feature != pool and pool not in suites:
+            return
+        request_order = self.queue_order(request.id.removeprefix(SUITE_PREFIX))
+        for entry in self.pools.queue.by_feature[feature].values():
+            queued = entry.request
+            if self.queue_order(queued.id) >= request_order:
+                break
+            if skip is not None and skip(queued):
+                continue
+            if feature == pool:
+                if not self._is_blocked_by_rules(queued, suites):
+                    yield queued
+            elif not self._is_blocked_by_rules(queued, suites=[pool]):
+                yield replace(queued, feature=pool, version=ANY_VERSION)
+
+    def queue_order(self, checkout_id: str) -> float:
         """Return a queued checkout's sequence number, or infinity if it is not queued."""
         record = self.pools.table.first_seat(QUEUED_PREFIX + checkout_id)
         return record.seq if record else inf

@@ -1,0 +1,156 @@
+"""A suite's holder passes the one-seat checkouts that cannot get the suite, and no others."""
+
+import pytest
+
+from palserver.licensing.allocation import suite_queue
+from palserver.licensing.tracking import seat_counts
+from tests.support.simulated.dispatcher import DispatcherHarness
+from tests.support.simulated.pools import pool_lines, suite_lines
+
+
+def shared_suite(seats):
+    return suite_lines(f"1 permanent {seats} SUITE_DUP_GROUP=U")
+
+
+def enqueue(master, *users, feature="B", **fields):
+    for user in users:
+        assert master.checkout(f"{user}-{feature}", user, feature, queue=True, **fields) == 202
+
+
+def make_full_suite(options=""):
+    """Ann and Eve hold the two seats. Both run A, and Ann also runs B, which has one seat left."""
+    master = DispatcherHarness(shared_suite(2), options)
+    assert master.checkout("eve", "eve", "A") == 201
+    assert master.checkout("ann-1", "ann", "A") == 201
+    assert master.checkout("ann-2", "ann", "B") == 201
+    return master
+
+
+@pytest.mark.parametrize("queue", [False, True])
+def test_holder_passes_waiter_who_keeps_position(queue):
+    master = DispatcherHarness(shared_suite(1))
+    master.checkout("first", "ann", "A")
+    enqueue(master, "bob", "cy")
+    master.restart()
+    assert master.checkout("second", "ann", "B", queue=queue) == 201
+    master.checkin("first", "second")
+    enqueue(master, "ann", "cy")
+    assert master.checkout("bob-B", "bob", "B", queue=True) == 201
+
+
+def test_queued_checkout_passes_once_its_user_holds_suite():
+    master = DispatcherHarness(shared_suite(1))
+    master.checkout("first", "ann", "A")
+    enqueue(master, "cy", feature="A")
+    enqueue(master, "dan", "cy")
+    master.checkin("first")
+    assert master.checkout("cy-A", "cy", "A", queue=True) == 201
+    assert master.checkout("cy-B", "cy", "B", queue=True) == 201
+
+
+def test_holder_does_not_pass_other_holder():
+    master = make_full_suite()
+    master.checkout("last", "ann", "B")
+    enqueue(master, "bob", "eve")
+    master.checkin("last")
+    assert master.checkout("new", "ann", "B") == "seats-taken"
+    assert master.checkout("eve-B", "eve", "B", queue=True) == 201
+
+
+def test_holder_does_not_pass_request_for_several_seats():
+    master = make_full_suite()
+    enqueue(master, "bob", count=2)
+    assert master.checkout("new", "ann", "B") == "seats-taken"
+
+
+@pytest.mark.parametrize("features, expected", [("AB", 201), ("BA", "seats-taken")])
+def test_holder_yields_only_to_waiter_who_is_next_for_free_suite_seat(features, expected):
+    master = make_full_suite()
+    enqueue(master, "bob", feature=features[0])
+    enqueue(master, "cy", feature=features[1])
+    master.checkin("eve")
+    assert master.checkout("new", "ann", "B") == expected
+
+
+def test_holder_passes_waiter_who_is_excluded_from_suite():
+    master = make_full_suite()
+    enqueue(master, "bob")
+    master.checkin("eve")
+    master.reread(shared_suite(2), "EXCLUDE S USER bob")
+    assert master.checkout("new", "ann", "B") == 201
+
+
+def test_holder_does_not_pass_waiter_whose_suite_seat_lingers():
+    master = make_full_suite("LINGER S 60")
+    master.checkout("last", "ann", "B")
+    enqueue(master, "eve")
+    master.checkin("eve", "last")
+    assert master.checkout("new", "ann", "B") == "seats-taken"
+    assert master.checkout("eve-B", "eve", "B", queue=True) == 201
+
+
+def test_holder_passes_waiter_whose_lingering_seat_is_withheld_by_queue():
+    master = make_full_suite("LINGER S 60")
+    master.checkout("last", "ann", "B")
+    enqueue(master, "bob", "eve")
+    master.checkin("eve", "last")
+    enqueue(master, "bob", "eve")
+    assert master.checkout("new", "ann", "B") == 201
+
+
+def test_holder_who_needs_another_suite_seat_does_not_pass():
+    master = make_full_suite()
+    master.checkin("ann-2")
+    enqueue(master, "bob")
+    assert master.checkout("new", "ann", "B", count=2) == "seats-taken"
+    assert master.last_response["feature"] == "B"
+
+
+def test_holder_leaves_standalone_seat_to_waiter():
+    master = DispatcherHarness(shared_suite(1) + pool_lines("1 permanent 1", feature="B"))
+    master.checkout("first", "ann", "A")
+    master.checkout("alone", "eve", "B")
+    enqueue(master, "bob", "cy")
+    master.checkin("alone")
+    assert master.checkout("second", "ann", "B") == 201
+    assert master.checkout("third", "ann", "B") == "seats-taken"
+    assert master.checkout("bob-B", "bob", "B", queue=True) == 201
+
+
+def test_waiter_keeps_turn_while_new_master_counts_seats(monkeypatch):
+    master = make_full_suite("MAX 1 S USER bob")
+    enqueue(master, "bob")
+    master.checkin("eve")
+    monkeypatch.setattr(seat_counts, "COUNT_BATCH_SIZE", 0)  # The count never finishes.
+    master.restart()
+    assert master.checkout("new", "ann", "B") == "seats-taken"
+
+
+def test_reservation_protects_user_from_overlapping_jobs():
+    master = DispatcherHarness(shared_suite(2), "RESERVE 1 S USER bob")
+    master.checkout("first", "ann", "A")
+    enqueue(master, "cy")
+    assert master.checkout("second", "ann", "B") == 201
+    assert master.checkout("third", "ann", "B") == "reserved"
+    assert master.checkout("desktop", "bob", "B") == 201
+
+
+@pytest.mark.parametrize(
+    "limit, value, expected",
+    [
+        ("MAX_PASSING_POSITION", 3, 201),
+        ("MAX_PASSING_POSITION", 2, 202),
+        ("MAX_PLANS_PER_POLL", 2, 201),
+        ("MAX_PLANS_PER_POLL", 1, 202),
+    ],
+)
+def test_limits_apply_only_to_polls(monkeypatch, limit, value, expected):
+    """Two suite seats are free, but too old for the waiters."""
+    monkeypatch.setattr(suite_queue, limit, value)
+    master = DispatcherHarness(shared_suite(2) + suite_lines("2 permanent 1 SUITE_DUP_GROUP=U"))
+    master.checkout("first", "ann", "A", version="2")
+    enqueue(master, "bob", "cy", version="2")
+    assert master.checkout("second", "ann", "B", version="2") == 201
+    enqueue(master, "ann", version="2")
+    master.checkin("second")
+    assert master.checkout("ann-B", "ann", "B", version="2", queue=True) == expected
