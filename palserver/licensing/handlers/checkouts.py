@@ -16,7 +16,7 @@ from palserver.licensing.handlers.grant_response import build_grant_body
 from palserver.licensing.term_state import LICENSE_ENDED, MasterTermState
 from palserver.licensing.tracking.queue import QUEUED_PREFIX, build_queue_record
 from palserver.licensing.tracking.removal import REMOVED_PREFIX
-from palserver.licensing.tracking.sharing import get_feature
+from palserver.licensing.tracking.sharing import get_feature, get_suite
 from palserver.licensing.usage_log import UsageEvent, request_event
 from palserver.model import timing
 from palserver.model.license_lines import SeatSpan
@@ -89,7 +89,10 @@ class CheckoutHandler:
             min_borrowed_until=min_borrowed_until,
         )
         state.extend_lease(require_grant(records[0]), now)
-        body = build_grant_body(state, request, records[0], line, waited_s=waited_s, now=now)
+        suite = allocations[1].request.feature if len(allocations) > 1 else ""
+        body = build_grant_body(
+            state, request, records[0], line, suite=suite, waited_s=waited_s, now=now
+        )
         if replaced_id:
             reason = NOW_BORROWED if request.for_s else NOW_A_LEASE
             freed, release_events = state.release(
@@ -215,7 +218,8 @@ class CheckoutHandler:
         # seats that are still in use.
         state.extend_lease(grant, now)
         line = state.create_planner(now).find_license_line(held)
-        body = build_grant_body(state, request, held, line, waited_s=waited_s, now=now)
+        suite = get_suite(state.table, grant)
+        body = build_grant_body(state, request, held, line, suite=suite, waited_s=waited_s, now=now)
         records: list[Record] = []
         events: list[UsageEvent] = []
         replaced = state.table.first_seat(request.replaces)

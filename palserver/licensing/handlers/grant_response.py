@@ -20,13 +20,15 @@ def build_grant_body(
     seat: SeatRecord,
     line: PoolLicenseLine | None,
     *,
+    suite: str,
     waited_s: float,
     now: float,
 ) -> dict[str, object]:
     """Build the response body for a granted checkout.
 
     Besides the lease itself, it reports the policies that the client needs to know: how long it may
-    borrow the feature, who may share a borrowed seat, and the idle timeout.
+    borrow the feature, who may share a borrowed seat, and the idle timeout. ``suite`` is the suite
+    in which the checkout also holds seats, or "" if there is none.
     """
     body = _build_lease_fields(seat, line, waited_s)
     wall_s = state.config.wall_epoch_s + now
@@ -36,7 +38,11 @@ def build_grant_body(
         body["shared_by"] = borrow_sharing_fields(request, line, state.config)
     if request.replaces and not state.table.first_seat(request.replaces):
         body["replaced"] = request.replaces  # Confirm that the old checkout is gone.
-    if state.rules and not is_borrow and (idle_s := state.rules.idle_timeout_s(request.feature)):
+    if (
+        state.rules
+        and not is_borrow
+        and (idle_s := state.rules.idle_timeout_s(request.feature, suite))
+    ):
         body["idle_s"] = idle_s
     return body
 

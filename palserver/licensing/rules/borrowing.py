@@ -71,19 +71,35 @@ def borrow_limit_s(
 ) -> float:
     """Return how many seconds this client could borrow the feature for, or 0 if it may not.
 
-    This is the limit of the most generous valid license line, capped by the options file.
+    This is the limit of the most generous valid license line, capped by the options file. The rules
+    for a suite also apply, unless the feature is licensed without a suite too.
     """
     lines = config.lines.get(request.feature, ())
-    line_limits = [
-        line.max_borrow_s
-        for line in lines
-        if line.max_borrow_s and line.is_valid_at(wall_s) and covers_version(line, request.version)
+    if lines and not any(line.max_borrow_s for line in lines):
+        return 0.0
+    usable_lines = [
+        line for line in lines if line.is_valid_at(wall_s) and covers_version(line, request.version)
     ]
+    if rules is not None and all(line.suite for line in usable_lines):
+        line_limits = [_suite_borrow_limit_s(request, line, rules) for line in usable_lines]
+    else:
+        line_limits = [line.max_borrow_s for line in usable_lines]
     license_limit_s = max(line_limits, default=0.0) if lines else DEFAULT_BORROW_S
     if not license_limit_s or check_borrow_allowed(request, config, rules) is not None:
         return 0.0
     options_limit_s = rules.max_borrow_s(request.feature) if rules else NEVER
     return min(license_limit_s, options_limit_s, MAX_BORROW_S)
+
+
+def _suite_borrow_limit_s(
+    request: Checkout, line: PoolLicenseLine, rules: OptionsFileRuleIndex
+) -> float:
+    """Return the borrow limit of a component's line under the rules for its suite."""
+    suite = line.suite
+    client = request.client
+    if rules.check_access(suite, client) or rules.check_borrow_access(suite, client):
+        return 0.0
+    return min(line.max_borrow_s, rules.max_borrow_s(suite))
 
 
 def borrow_sharing_fields(

@@ -251,12 +251,17 @@ class OptionsFileRuleIndex:
         rules = self._rules_for(feature, "LINGER")
         return float(rules[0].linger_s or 0) if rules else 0.0
 
-    def idle_timeout_s(self, feature: str) -> float:
+    def idle_timeout_s(self, feature: str, suite: str = "") -> float:
         """Return how many seconds a client may be idle before it checks in, or 0 for no limit.
 
-        The feature's last TIMEOUT rule applies, falling back to the last TIMEOUTALL.
+        The feature's last TIMEOUT rule applies, falling back to that of the ``suite`` whose seat
+        the checkout holds, and then to the last TIMEOUTALL.
         """
-        rules = self._rules_for(feature, "TIMEOUT") or self._rules_for(feature, "TIMEOUTALL")
+        rules = (
+            self._rules_for(feature, "TIMEOUT")
+            or self._rules_for(suite, "TIMEOUT")
+            or self._rules_for(feature, "TIMEOUTALL")
+        )
         return float(rules[-1].count or 0) if rules else 0.0
 
     def _scopes(self, feature: str, keyword: str) -> set[str | None]:

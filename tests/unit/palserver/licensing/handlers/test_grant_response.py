@@ -113,3 +113,44 @@ def test_borrowed_seats_are_shared_only_as_all_their_lines_allow(lines, count, s
     master = DispatcherHarness(lines)
     master.checkout("a", count=count, for_s=60)
     assert master.last_response["shared_by"] == shared_by
+
+
+SUITE = suite_lines("1 permanent 1 BORROW=720 DUP_GROUP=U")
+OTHER_SUITE = suite_lines("1 permanent 1 BORROW=96", name="T")
+
+
+@pytest.mark.parametrize(
+    "lines, options, idle_s",
+    [
+        (SUITE, "TIMEOUT S 60\nTIMEOUTALL 900", 60),
+        (SUITE, "TIMEOUT S 0\nTIMEOUTALL 900", None),
+        (SUITE, "TIMEOUT A 70\nTIMEOUT S 60", 70),
+        (SUITE, "TIMEOUT A 0\nTIMEOUT S 60", None),
+        (SUITE + OTHER_SUITE, "TIMEOUT S 60\nTIMEOUT T 80\nEXCLUDE T USER ann", 60),
+        (SUITE + TWO_SEATS, "TIMEOUT S 60\nTIMEOUTALL 900", 900),
+        (SUITE.replace(" OPTIONS=SUITE", ""), "TIMEOUT A 70\nTIMEOUT S 60", 60),
+    ],
+)
+def test_idle_timeout_falls_back_to_suite_in_use(lines, options, idle_s):
+    master = DispatcherHarness(lines, options)
+    for lease_id, status in (("first", 201), ("second", 201), ("second", 200)):
+        assert master.checkout(lease_id) == status
+        assert master.last_response.get("idle_s") == idle_s
+
+
+@pytest.mark.parametrize(
+    "lines, options, hours",
+    [
+        (SUITE, "MAX_BORROW_HOURS S 48", 48),
+        (SUITE, "MAX_BORROW_HOURS A 24\nMAX_BORROW_HOURS S 48", 24),
+        (SUITE, "EXCLUDE_BORROW S USER ann", 0),
+        (SUITE, "EXCLUDE_BORROW S USER bob", 720),
+        (SUITE + OTHER_SUITE, "MAX_BORROW_HOURS S 48", 96),
+        (SUITE + OTHER_SUITE, "EXCLUDE S USER ann", 96),
+        (SUITE + pool_lines("1 permanent 1 BORROW=24"), "MAX_BORROW_HOURS S 48", 720),
+    ],
+)
+def test_borrow_limit_follows_suite_rules_unless_feature_is_sold_alone(lines, options, hours):
+    master = DispatcherHarness(lines, options)
+    assert master.checkout("held") == 201
+    assert master.last_response["borrow_limit_s"] == hours * 3600
