@@ -471,6 +471,12 @@ class SeatAllocator(PoolView):
             f"{in_use} of {total} seats of {feature!r}{qualifier} are in use"
             f" (seats requested: {request.count}, checkouts queued: {self.queue.length(feature)})."
         )
+        suite = feature if request.id.startswith(SUITE_PREFIX) else _get_suite(selector.eligible)
+        if suite and (borrowed := self.table.count_borrowed(suite)):
+            detail += (
+                f" Borrowed seats of the suite {suite!r}: {borrowed}. Until it is returned, each"
+                " serves only the feature that was borrowed."
+            )
         # The debug log shows only the title, whose default says that all seats are taken.
         fields = {"title": "Too few seats are available"} if in_use < total else {}
         return self.retryable_error(

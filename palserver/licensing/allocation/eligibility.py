@@ -61,11 +61,23 @@ def find_eligible_seats(
     total = max((count_seats(spans, licensed) for spans in by_suite.values()), default=0)
     if request.count <= min(total, MAX_SEATS_PER_CHECKOUT):
         return by_suite
-    qualifier = describe_seat_requirements(request) if total < count_seats(licensed) else ""
-    if request.count <= total or len(by_suite) > 1:
+    usable = [span for spans in by_suite.values() for span in spans]
+    return _too_many_seats_error(request, usable, licensed, total)
+
+
+def _too_many_seats_error(
+    request: Checkout, usable: list[SeatSpan], licensed: list[SeatSpan], total: int
+) -> ApiResponse:
+    """Explain why a request can never fit. ``total`` is the size of its largest alternative."""
+    feature = request.feature
+    pool_size = count_seats(usable, licensed)
+    if request.count <= pool_size:
         limit = f"a single checkout is limited to {min(total, MAX_SEATS_PER_CHECKOUT)}"
     else:
-        limit = f"the pool has {total}{qualifier}"
+        qualifier = describe_seat_requirements(request) if pool_size < count_seats(licensed) else ""
+        limit = f"the pool has {pool_size}{qualifier}"
+        if total < pool_size:
+            limit += f", of which one checkout can take {min(total, MAX_SEATS_PER_CHECKOUT)}"
     detail = f"Cannot check out {request.count} seats of {feature!r}: {limit}."
     return problem_response("too-many-asked", detail, feature=feature, total=total)
 

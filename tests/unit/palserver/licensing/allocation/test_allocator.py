@@ -335,3 +335,25 @@ def test_lingering_seat_is_reused_in_pool_with_several_lines():
     master.checkin("a")
     master.checkout("b")
     assert [seat.grant.id for seat in master.table.held_checkouts()] == ["b"]
+
+
+@pytest.mark.parametrize("feature", ["A", "B"])
+@pytest.mark.parametrize("for_s", [0, 3600])
+def test_denial_says_whether_suite_is_borrowed(feature, for_s):
+    master = DispatcherHarness(suite_lines("1 permanent 1 BORROW SUITE_DUP_GROUP=U"))
+    assert master.checkout("first", for_s=for_s) == 201
+    assert master.checkout("second", "bob", feature) == "seats-taken"
+    assert ("Borrowed seats of the suite 'S': 1." in master.last_response["detail"]) == bool(for_s)
+
+
+@pytest.mark.parametrize(
+    "count, cause",
+    [
+        (5, "a single checkout is limited to 3."),
+        (6, "the pool has 5, of which one checkout can take 3."),
+    ],
+)
+def test_oversized_request_blames_limit_only_if_pool_is_large_enough(count, cause):
+    master = DispatcherHarness(suite_lines("1 permanent 3") + pool_lines("1 permanent 2"))
+    assert master.checkout("large", count=count) == "too-many-asked"
+    assert cause in master.last_response["detail"]
