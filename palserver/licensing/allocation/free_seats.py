@@ -81,6 +81,8 @@ class FreeSeatCounter:
             self._held_by_version = groups.pool_usage_by_version(feature)
         else:
             self._held_by_version = Counter[SeatRequirement]()
+        # Cache the versions that every seat covers, which are looked up for each queued checkout.
+        self._unrestricted_versions: set[str] = set()
 
         for index in reusable_indexes:
             if seat := table.get_seat(feature, index):
@@ -184,6 +186,8 @@ class FreeSeatCounter:
         A seat runs its own version or any older one. With five 1.0 seats and two 2.0 seats, only
         two users can run anything newer than 1.0. If one already does, the result for 2.0 is 1.
         """
+        if version in self._unrestricted_versions:
+            return None
         if not any(span.line.seats for span in self._licensed):
             return None  # The seats were configured without a license file, so have no version.
         requested = version_key(version)
@@ -192,7 +196,10 @@ class FreeSeatCounter:
             for older in self._versions
             if older < requested
         )
-        return min(limits, default=None)
+        free = min(limits, default=None)
+        if free is None:
+            self._unrestricted_versions.add(version)
+        return free
 
     def _count_free_within_borrow_limits(self, request: Checkout) -> int:
         """Count the seats available to a checkout when only some license lines allow borrowing.
