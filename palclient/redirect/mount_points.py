@@ -48,7 +48,9 @@ def describe_empty_mount_points(
     if empty:
         for result in results:
             empty.pop(os.path.abspath(result.path), None)
-    for path in empty.values():
+    # The summary is truncated, so list the computers before the empty directories inside them.
+    for absolute_path in sorted(empty, key=lambda path: path.count(os.sep)):
+        path = empty[absolute_path]
         parent, name = os.path.split(path)
         is_among_clients = client_counts[parent] * 2 > nonempty_counts[parent]
         if is_among_clients and not _ORDINARY_NAME.fullmatch(name):

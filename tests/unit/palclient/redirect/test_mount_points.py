@@ -66,3 +66,13 @@ def test_deployment_script_for_one_computer_gets_no_warning(capsys, monkeypatch)
     monkeypatch.setattr(registry, "get_registry", FakeRegistry)
     assert main(["pcs", "--to", "1@new", "--check", "--registry", "acme"]) == 3
     assert "is empty" not in capsys.readouterr().out
+
+
+def test_empty_directories_inside_computers_do_not_crowd_out_mount_point(capsys):
+    for number in range(21):
+        for product in ("one", "two"):
+            add_file(f"site/pc{number}/Suite/{product}/palclient.ini")
+        Path(f"site/pc{number}/Suite/Updates").mkdir()
+    Path("site/pc99").mkdir()
+    assert main(["site/*/Suite/*/*.ini", "--to", "1@new", "--check"]) == 3
+    assert "pc99 is empty" in capsys.readouterr().out
