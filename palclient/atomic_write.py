@@ -6,6 +6,10 @@ mode, owner and ACL of the original, is flushed to disk, and is then renamed ove
 On Windows, ``ReplaceFileW`` performs the last step and preserves the ACL, attributes and streams.
 It renames the old file and then the new one. `clean_up_scratch` recovers from an error or a kill
 between the two renames.
+
+An SMB server refuses to rename over an open file. Linux's cifs client then deletes that file and
+tries again, which fails too, because the name stays taken until the file is closed. The temporary
+file is then the last copy, and `_recreate_target` takes care of it.
 """
 
 from __future__ import annotations
@@ -17,12 +21,15 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from time import sleep
+from typing import BinaryIO
 
-from palclient.file_in_use import call_with_retries, rename_with_retries
+from palclient.file_in_use import RETRY_DELAYS_S, call_with_retries, rename_with_retries
+from palclient.platforms import cifs
 from palclient.platforms.files import copy_attributes, swap_file
 from palclient.values import Value
 
 SCRATCH_PREFIX = ".palclient-"
+TARGET_REMOVED_TEXT = "the share deleted the file instead of replacing it"
 _BACKUP_SUFFIX = ".old"
 
 # Windows error codes.
@@ -44,6 +51,10 @@ class WriteOptions(Value):
 
 
 DEFAULTS = WriteOptions()
+
+
+class TargetRemovedError(OSError):
+    """A failed rename has deleted the file. The message says where its new content is."""
 
 
 def replace_file(
@@ -73,33 +84,49 @@ def replace_file(
         Warnings about metadata that was not preserved, such as ``its group is now 100, not 4711``.
 
     Raises:
+        TargetRemovedError: The file is missing, and the new content is in a file beside it.
         OSError: The file could not be replaced. It is unchanged, and the temporary file is removed.
     """
     target = os.path.realpath(path, strict=True) if os.path.islink(path) else path
     original_stat = ensure_writable(target)
     temp_path = _make_scratch_path(target, scratch)
     warnings: list[str] = []
+    keeps_scratch = False
     try:
-        _write_new_file(
-            temp_path,
-            content,
-            0o600,
-            lambda descriptor: warnings.extend(_copy_metadata(target, descriptor, options)),
-        )
+        warnings += _write_replacement(temp_path, target, content, options)
         if options.preserve_mtime:
-            os.utime(temp_path, ns=(original_stat.st_atime_ns, original_stat.st_mtime_ns))
+            times = (original_stat.st_atime_ns, original_stat.st_mtime_ns)
+            warnings += _call_despite_acl(
+                lambda name, _: os.utime(name, ns=times), temp_path, temp_path
+            )
         warnings += _swap_with_retries(
             temp_path, target, content, before_swap, swap=swap, wait=wait
         )
+    except FileNotFoundError:
+        raise  # Somebody else has deleted the file, so no copy is wanted.
+    except BaseException as error:
+        keeps_scratch = isinstance(error, TargetRemovedError) or is_last_copy(temp_path, target)
+        raise
     finally:
-        clean_up_scratch(temp_path, target)
+        if not keeps_scratch:
+            clean_up_scratch(temp_path, target)
     return tuple(warnings)
+
+
+def is_last_copy(temp_path: str, target: str) -> bool:
+    """Return whether an interrupted replacement may have left nothing but its temporary file."""
+    return cifs.is_on_cifs(temp_path) and _is_missing(target)
 
 
 def clean_up_scratch(temp_path: str, target: str) -> None:
     """Remove a temporary file, and restore ``target`` if its replacement was interrupted."""
     _restore_or_remove_backup(temp_path, target)
-    discard(temp_path)
+    with suppress(OSError):
+        try:
+            os.unlink(temp_path)
+        except PermissionError:
+            if cifs.grant_owner_full_control(temp_path):
+                os.unlink(temp_path)
 
 
 def _restore_or_remove_backup(temp_path: str, target: str) -> None:
@@ -126,14 +153,19 @@ def _swap_with_retries(
     warnings: list[str] = []
 
     def attempt() -> list[str]:
-        """Try once to replace the target, and recover from a partial failure on Windows."""
+        """Try once to replace the target, and recover from a partial failure."""
         nonlocal swap
         if before_swap is not None:
             before_swap()
         swap_files = swap or _swap
         try:
-            swap_files(temp_path, target)
+            warnings.extend(_call_despite_acl(swap_files, temp_path, target))
         except OSError as error:
+            if _has_removed_target(error, temp_path, target):
+                may_overwrite = before_swap is None
+                return _recreate_target(
+                    temp_path, target, swap_files, wait, may_overwrite=may_overwrite
+                )
             _restore_or_remove_backup(temp_path, target)
             code = getattr(error, "winerror", None)
             if code in _UNABLE_TO_MOVE_REPLACEMENT and not os.path.lexists(target):
@@ -148,6 +180,85 @@ def _swap_with_retries(
         return warnings
 
     return call_with_retries(attempt, wait)
+
+
+def _call_despite_acl(
+    operation: Callable[[str, str], None], temp_path: str, path: str
+) -> list[str]:
+    """Change a temporary file, even if the ACL that it got on cifs forbids it. Return warnings.
+
+    ``operation(temp_path, path)`` must leave the file at ``path``.
+    """
+    try:
+        operation(temp_path, path)
+    except PermissionError:
+        permissions = cifs.grant_owner_full_control(temp_path)
+        if permissions is None:
+            raise
+    else:
+        return []
+    try:
+        operation(temp_path, path)
+    except OSError:
+        cifs.apply_permissions(temp_path, permissions)
+        raise
+    with suppress(OSError):
+        if cifs.apply_permissions(path, permissions):
+            return []
+    return ["its access control list now gives this account full control"]
+
+
+def _has_removed_target(error: OSError, temp_path: str, target: str) -> bool:
+    """Return whether a rename has deleted ``target`` before it failed with ``error``."""
+    is_windows_error = hasattr(error, "winerror")
+    if is_windows_error or _is_missing(temp_path):
+        return False
+    return _is_missing(target) or (error.errno == errno.ENOENT and cifs.is_on_cifs(temp_path))
+
+
+def _is_missing(path: str) -> bool:
+    """Return whether a file is gone, or will be when it is closed.
+
+    cifs still lists such a file, and answers ``stat`` from its cache.
+    """
+    try:
+        if os.stat(path).st_nlink == 0:
+            return True
+        os.close(os.open(path, os.O_RDONLY))
+    except OSError as error:
+        return error.errno in {errno.ENOENT, errno.ESTALE}
+    return False
+
+
+def _recreate_target(
+    temp_path: str,
+    target: str,
+    swap: Callable[[str, str], None],
+    wait: Callable[[float], None],
+    *,
+    may_overwrite: bool,
+) -> list[str]:
+    """Move the last copy of a file into place as soon as its name is free, and return warnings.
+
+    ``may_overwrite`` applies if another program recreates the file first. Raises
+    TargetRemovedError if the name stays taken.
+    """
+    # In case this process is killed, first give the copy a name that no clean-up removes.
+    copy_path = f"{target}{SCRATCH_PREFIX}{os.urandom(4).hex()}.new"
+    try:
+        os.rename(temp_path, copy_path)
+    except OSError:
+        copy_path = temp_path
+    for delay_s in RETRY_DELAYS_S:
+        wait(delay_s)
+        if may_overwrite or _is_missing(target):
+            with suppress(OSError):
+                return _call_despite_acl(swap, copy_path, target)
+    reason = (
+        f"{TARGET_REMOVED_TEXT}, because another program has it open; to restore it with the new"
+        f" content, close that program and rename {copy_path} to {os.path.basename(target)}"
+    )
+    raise TargetRemovedError(errno.ENOENT, reason, target)
 
 
 def _recover_failed_swap(temp_path: str, target: str, content: bytes) -> None:
@@ -198,7 +309,7 @@ def check_owner(target: str, options: WriteOptions) -> str:
     """Return an error message if replacing ``target`` would lose its owner or group, else "".
 
     This is only an estimate: some users are allowed to chown files, and some network mounts give
-    all files the same owner. On Windows, the owner may change: access depends on the ACL.
+    all files the same owner. On Windows and cifs, the owner may change: access depends on the ACL.
     """
     if sys.platform != "win32" and os.geteuid() != 0:
         file_stat = os.stat(target)
@@ -209,7 +320,7 @@ def check_owner(target: str, options: WriteOptions) -> str:
             allowed_groups.add(directory_stat.st_gid)
         is_owner = file_stat.st_uid == os.geteuid()
         is_group_allowed = file_stat.st_gid in allowed_groups or options.allow_group_change
-        if not (is_owner and is_group_allowed):
+        if not (is_owner and is_group_allowed) and not cifs.is_on_cifs(target):
             return _format_ownership_error(file_stat, os.geteuid(), "probably cannot")
     return ""
 
@@ -233,19 +344,37 @@ def _make_scratch_path(target: str, scratch: str | None) -> str:
     return os.path.join(os.path.dirname(target), name)
 
 
-def _write_new_file(
-    path: str, content: bytes, mode: int, before_sync: Callable[[int], None] | None = None
-) -> None:
-    """Create a file and flush it to disk. ``before_sync`` is called with its file descriptor."""
+def _write_replacement(
+    temp_path: str, target: str, content: bytes, options: WriteOptions
+) -> list[str]:
+    """Create a file with the metadata of ``target``, flush it to disk, and return warnings."""
+    is_on_cifs = cifs.is_on_cifs(target)
+    warnings: list[str] = []
+    with _open_new_file(temp_path, 0o600) as file:
+        # A share ignores the mode, so the ACL must be in place before an access key is written.
+        if is_on_cifs:
+            warnings += _copy_cifs_metadata(target, file.fileno())
+        file.write(content)
+        file.flush()
+        if not is_on_cifs:
+            warnings += _copy_metadata(target, file.fileno(), options)
+        os.fsync(file.fileno())
+    return warnings
+
+
+def _write_new_file(path: str, content: bytes, mode: int) -> None:
+    """Create a file and flush it to disk."""
+    with _open_new_file(path, mode) as file:
+        file.write(content)
+        file.flush()
+        os.fsync(file.fileno())
+
+
+def _open_new_file(path: str, mode: int) -> BinaryIO:
     # Remove any file left behind by a process that was killed.
     if os.path.lexists(path):
         discard(path)
-    with open(path, "xb", opener=lambda name, flags: os.open(name, flags, mode)) as file:
-        file.write(content)
-        file.flush()
-        if before_sync is not None:
-            before_sync(file.fileno())
-        os.fsync(file.fileno())
+    return open(path, "xb", opener=lambda name, flags: os.open(name, flags, mode))
 
 
 def _rename_without_overwriting(temp_path: str, path: str) -> None:
@@ -268,6 +397,28 @@ def _swap(temp_path: str, target: str) -> None:
 
 def _swap_without_access_list(temp_path: str, target: str) -> None:
     swap_file(temp_path, target, temp_path + _BACKUP_SUFFIX, keep_access_list=False)
+
+
+def _copy_cifs_metadata(target: str, descriptor: int) -> list[str]:
+    """Copy what the account may copy to an open file, and return a warning if the ACL is lost.
+
+    The ACL comes last, because chmod rewrites it if the share is mounted with ``cifsacl``.
+    """
+    permissions = cifs.read_permissions(target)
+    cifs.copy_dos_attributes(target, descriptor)
+    # Modes and owners are real on a share with POSIX extensions.
+    if sys.platform != "win32" and permissions is not None:
+        old_stat = os.stat(target)
+        new_stat = os.fstat(descriptor)
+        with suppress(OSError):
+            copy_attributes(target, descriptor)
+        with suppress(OSError):
+            if old_stat.st_mode != new_stat.st_mode:
+                os.fchmod(descriptor, stat.S_IMODE(old_stat.st_mode))
+        with suppress(OSError):
+            if (old_stat.st_uid, old_stat.st_gid) != (new_stat.st_uid, new_stat.st_gid):
+                os.fchown(descriptor, old_stat.st_uid, old_stat.st_gid)
+    return [] if cifs.apply_permissions(descriptor, permissions) else [_ACL_WARNING]
 
 
 if sys.platform == "win32":

@@ -4,6 +4,7 @@ Belongs here: Windows and macOS calls, each with its counterpart on other system
 Does not: licensing logic or third-party imports, except pywin32 for the Windows service.
 
     files.py            private files, file locks and file replacement
+    cifs.py             Windows permissions on an SMB share that Linux has mounted
     state_override.py   the state directory under the pytest fixtures
     ownership.py        explain why a server cannot write to its directory
     processes.py        start, suspend and terminate child processes (POSIX: posix_processes.py)

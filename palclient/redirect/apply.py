@@ -16,10 +16,12 @@ from palclient.atomic_write import (
     clean_up_scratch,
     create_file,
     ensure_writable,
+    is_last_copy,
     replace_file,
 )
 from palclient.file_in_use import open_with_retries, retry_while_locked
 from palclient.formats.ini import SIZE_LIMIT_BYTES, read_ini
+from palclient.platforms.cifs import is_on_cifs
 from palclient.redirect.diff import format_diff
 from palclient.redirect.registry_values import plan_value_restore, read_value_digest, write_value
 from palclient.redirect.results import (
@@ -178,11 +180,13 @@ def make_interrupted_outcome(change: FileChange) -> FileOutcome:
 
 
 def remove_temp_file(change: FileChange, run_id: str) -> None:
-    """Remove the temporary file that a killed run may have left behind."""
+    """Remove the temporary file that a killed run may have left, unless it is the last copy."""
     if isinstance(change, ValueChange):
         return
     temp_path = os.path.join(os.path.dirname(change.target), get_temp_file_name(change, run_id))
-    clean_up_scratch(temp_path, change.target)
+    is_new_file = change.old_sha256 is None
+    if is_new_file or not is_last_copy(temp_path, change.target):
+        clean_up_scratch(temp_path, change.target)
 
 
 def clean_up_killed_change(change: FileChange, run_id: str) -> bool | None:
@@ -231,7 +235,7 @@ def _update_target(
         raise _ConcurrentModificationError
 
     def check_can_commit() -> None:
-        if _get_fingerprint(os.stat(change.target)) != fingerprint:
+        if _has_changed(change.target, raw, fingerprint):
             raise _ConcurrentModificationError
         if not is_wanted():
             raise _WriteCancelledError
@@ -265,6 +269,14 @@ def _read_file(path: str) -> tuple[bytes, tuple[int, ...]]:
     with open_with_retries(path) as file:
         raw, status = read_limited(file, SIZE_LIMIT_BYTES)
         return raw, _get_fingerprint(status)
+
+
+def _has_changed(path: str, raw: bytes, fingerprint: tuple[int, ...]) -> bool:
+    """Return whether a file has changed since `_read_file` returned these values."""
+    if _get_fingerprint(os.stat(path)) == fingerprint:
+        return False
+    # For an unchanged file, cifs can report its own modification time and later the server's.
+    return not is_on_cifs(path) or _read_file(path)[0] != raw
 
 
 def _get_fingerprint(status: os.stat_result) -> tuple[int, ...]:

@@ -6,6 +6,7 @@ import base64
 import json
 import os
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import partial
@@ -88,10 +89,14 @@ def group_by_file(changes: Iterable[tuple[int, FileChange]]) -> list[tuple[int, 
     return list(histories.values())
 
 
-def read_journal(path: str, *, with_changes: bool = True) -> JournalContent:
+def read_journal(
+    path: str, *, with_changes: bool = True, locked_file: BinaryIO | None = None
+) -> JournalContent:
     """Read a journal; ``with_changes=False`` leaves ``changes`` and ``targets`` empty.
 
-    An incomplete last line is ignored: the run was killed before it used that line.
+    An incomplete last line is ignored: the run was killed before it used that line. A caller that
+    has locked the journal must pass ``locked_file``, positioned at its start, because on SMB a lock
+    blocks other handles.
 
     Raises:
         ConfigError: the file cannot be read, or is not a journal.
@@ -103,7 +108,7 @@ def read_journal(path: str, *, with_changes: bool = True) -> JournalContent:
     event: dict[str, Any] = {}
     line_number = 0
     try:
-        with open(path, "rb") as file:
+        with open(path, "rb") if locked_file is None else nullcontext(locked_file) as file:
             for line_number, raw in enumerate(_read_lines(file, path), start=1):
                 record = json.loads(raw)
                 if line_number == 1:

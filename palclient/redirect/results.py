@@ -10,6 +10,7 @@ from enum import Enum
 from functools import lru_cache
 from typing import Any, TypeVar, cast
 
+from palclient.atomic_write import TARGET_REMOVED_TEXT
 from palclient.errors import ConfigError, explain
 from palclient.formats.ini import IniWarning
 from palclient.text.excerpt import escape_unprintable
@@ -352,6 +353,11 @@ def make_failure_outcome(path: str, error: OSError | ValueError) -> FileOutcome:
     cause = error.__cause__ if isinstance(error, ConfigError) else error
     why = Why.SYSTEM if isinstance(cause, OSError) else Why.UNUSABLE
     return FileOutcome(path=path, status=Status.FAILED, why=why, reason=get_error_message(error))
+
+
+def is_file_removed(outcome: FileOutcome) -> bool:
+    """Return whether a failed write has left the file missing, with its new content beside it."""
+    return outcome.reason.startswith(TARGET_REMOVED_TEXT)
 
 
 def get_error_message(error: OSError | ValueError) -> str:

@@ -97,7 +97,7 @@ def clean_up_killed_runs() -> tuple[RunSummary, ...]:
         with suppress(ConfigError, OSError), open(path, "r+b") as file:
             # The lock excludes active runs and concurrent undos.
             if try_lock(file):
-                content = read_journal(path)
+                content = read_journal(path, locked_file=file)
                 # Only an end record has a list of unresolved changes (the "unsure" field).
                 has_end_record = content.event.get("unsure") is not None
                 summary = _summarize_run(path, _clean_up_run(file, content))

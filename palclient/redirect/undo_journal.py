@@ -37,7 +37,7 @@ from palclient.redirect.journal_reader import (
     extend_states,
     read_journal,
 )
-from palclient.redirect.results import FileChange, FileOutcome, Status, ValueChange
+from palclient.redirect.results import FileChange, FileOutcome, Status, ValueChange, is_file_removed
 
 UNDO_EVENTS = frozenset({"undoing", "undone"})
 _HEADER_PREFIX = b'{"palclient_redirect"'
@@ -166,6 +166,8 @@ class UndoJournal:
     def record_outcome(self, number: int, outcome: FileOutcome) -> None:
         """Record the outcome of a change. Write errors are reported by `close`."""
         state = ChangeState.WRITTEN if outcome.status is Status.CHANGED else ChangeState.UNTOUCHED
+        if is_file_removed(outcome):
+            state = ChangeState.UNKNOWN  # Once the user has restored it, an undo must include it.
         self._states[number] = state
         if not self._is_undo:
             self._append_record(encode_state(number, state))
@@ -246,13 +248,13 @@ def _prepare_for_append(path: str, file: BinaryIO) -> JournalContent | None:
         ConfigError: the file is not a journal, or its run has been undone.
     """
     head = file.read(_HEADER_LIMIT_BYTES)
+    file.seek(0)
     looks_like_header = head.startswith(_HEADER_PREFIX) or _HEADER_PREFIX.startswith(head)
     if looks_like_header and b"\n" not in head:
-        file.seek(0)
         file.truncate()
         return None
     try:
-        content = read_journal(path, with_changes=False)
+        content = read_journal(path, with_changes=False, locked_file=file)
         problem = f"{path}: the run in this journal was undone."
     except ConfigError as error:
         content = None

@@ -27,7 +27,14 @@ from palclient.errors import ConfigError, explain
 from palclient.flexnet_settings import Outranking
 from palclient.formats.registry_names import is_value_path
 from palclient.redirect.discovery import get_host_or_directory, is_unc
-from palclient.redirect.results import Advisory, FileOutcome, RedirectReport, Status, Why
+from palclient.redirect.results import (
+    Advisory,
+    FileOutcome,
+    RedirectReport,
+    Status,
+    Why,
+    is_file_removed,
+)
 from palclient.redirect.run_history import RunSummary
 from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import escape_unprintable
@@ -162,7 +169,7 @@ def _list_empty_searches(report: RedirectReport) -> Iterator[tuple[str, str, str
 
 
 def _list_files(report: RedirectReport, status: Status) -> Iterator[tuple[str, str, str]]:
-    """Return the summary rows for the files with ``status`` that need individual attention."""
+    """Yield the summary rows for the files with ``status`` that need individual attention."""
     is_single_file = len(report.outcomes) == 1
     rows = []
     for outcome in report.of(status):
@@ -175,8 +182,12 @@ def _list_files(report: RedirectReport, status: Status) -> Iterator[tuple[str, s
         if is_routine_skip and not is_single_file and not is_registry_value:
             continue
         location = outcome.path if outcome.line is None else f"{outcome.path}, line {outcome.line}"
-        rows.append((location, outcome.reason))
-    return _truncate_rows(status.value, iter(rows))
+        if is_file_removed(outcome):
+            # Never truncated, because no later search finds the missing file.
+            yield status.value, location, outcome.reason
+        else:
+            rows.append((location, outcome.reason))
+    yield from _truncate_rows(status.value, iter(rows))
 
 
 def _truncate_rows(kind: str, rows: Iterator[tuple[str, str]]) -> Iterator[tuple[str, str, str]]:
