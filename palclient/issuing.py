@@ -32,6 +32,8 @@ from palclient.licenses.machine import warn_if_shared
 from palclient.licenses.request import Server, check_single_machine_hostid
 from palclient.licenses.validation import MAX_POOL_SEATS, validate_files
 from palclient.licenses.versions import version_key
+from palclient.logs import warn_visibly
+from palclient.platforms.files import describe_exposed_key
 from palclient.text.diagnostics import Diagnostic, format_diagnostic
 from palclient.values import quoted
 
@@ -91,6 +93,8 @@ class PublisherKey:
     def save(self, path: str | os.PathLike[str]) -> None:
         """Write the key to a new file that only its owner can read. Raises ConfigError."""
         write_key(os.fspath(path), self._pair)
+        if warning := describe_exposed_key(path):
+            warn_visibly(warning, "%s", warning)
 
     @property
     def public(self) -> str:

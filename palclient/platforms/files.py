@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import errno
 import os
+import stat
 import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import BinaryIO
 
+from palclient.platforms.cifs import is_on_cifs
 from palclient.platforms.clock import monotonic
 
 # Windows locks also block readers, so lock a byte far beyond the end of the file.
@@ -77,6 +79,23 @@ def make_private(path: str | os.PathLike[str], *, also: tuple[str, ...] = ()) ->
         access_lists.restrict(_to_checked_str(path), is_folder=is_directory, also=also)
     else:
         os.chmod(path, 0o700 if is_directory else 0o600)
+
+
+def describe_exposed_key(path: str | os.PathLike[str]) -> str:
+    """Return a warning if the file system may have ignored a new key file's mode, otherwise ""."""
+    # The mode that cifs shows comes from the mount options, and says nothing about other clients.
+    if is_on_cifs(path):
+        return (
+            f"The private key in {path} may be readable by others, because it is on an SMB share."
+            " Keep it on a local disk, or restrict its permissions on the file server."
+        )
+    with suppress(OSError):
+        if sys.platform != "win32" and os.stat(path).st_mode & (stat.S_IRGRP | stat.S_IROTH):
+            return (
+                f"The private key in {path} is readable by others, because its file system"
+                " ignores file modes. Keep it on a local disk that supports them."
+            )
+    return ""
 
 
 def open_to_read(path: str) -> BinaryIO:

@@ -8,9 +8,16 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
+from palclient.platforms.cifs import is_on_cifs
+
 
 def explain_unwritable(directory: Path, pattern: str = "*") -> str:
     """Return the cause and fix if a directory or its files are not writable, otherwise ""."""
+    if is_on_cifs(directory):
+        return (
+            "The server cannot lock its databases on an SMB share. Keep the state directory on a"
+            " local disk."
+        )
     with suppress(OSError):
         for path in (directory, *sorted(directory.glob(pattern))):
             if path.exists() and not os.access(path, os.R_OK | os.W_OK):

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import argparse
+import sys
 
 from palclient.errors import ConfigError
+from palclient.platforms.files import describe_exposed_key
 from palserver.cli.arguments import add_license_argument, parse_path
-from palserver.triad.etcd.member_config import build_members
+from palserver.triad.etcd.member_config import CA_FILE, build_members
 
 SUMMARY = "generate etcd certificates for the three servers in a license"
 
@@ -28,6 +30,8 @@ def execute(arguments: argparse.Namespace) -> None:
     try:
         for path in write_missing_certificates(arguments.folder, members):
             print(f"Wrote {path}")
+            if path.name != CA_FILE and (warning := describe_exposed_key(path)):
+                print(f"Warning: {warning}", file=sys.stderr)
     except (OSError, ValueError, TypeError) as error:
         raise ConfigError(
             f"Cannot create certificates in {arguments.folder}: {error}.",

@@ -15,6 +15,7 @@ from palclient.errors import ConfigError, explain
 from palclient.licenses.file.signing import new_key, read_key, write_key
 from palclient.licenses.machine import machine_ids
 from palclient.licenses.request import Server, check_single_machine_hostid
+from palclient.platforms.files import describe_exposed_key
 from palclient.secrecy import hide_secrets
 from palserver.cli import run, settings_file
 from palserver.cli.arguments import parse_path
@@ -118,6 +119,8 @@ def _ensure_server_key(directory: Path) -> str:
     else:
         write_key(str(file), key := new_key())
         print(f"Wrote the key {file}. Keep it secret, and never copy it to another machine.")
+        if warning := describe_exposed_key(file):
+            _warn(warning)
     return key.public.hex()
 
 

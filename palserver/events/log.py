@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from palclient.errors import PalError
+from palclient.platforms.ownership import explain_unwritable
 from palserver import clock
 from palserver.background import run_in_background
 from palserver.events.event import AuditEvent, EventQuery, build_audit_event
@@ -129,10 +130,12 @@ class EventLog:
         self.is_failing = True
         if not was_failing:
             advice = "Free up disk space. If the file is corrupt, move it elsewhere."
+            path = self._database.path
+            advice = explain_unwritable(path.parent, f"{path.name}*") or advice
             if isinstance(error, sqlite3.NotSupportedError):
                 advice = "Reinstall the newer version, or move the file elsewhere."
             reason = getattr(error, "strerror", error)
-            log.warning("Cannot write %s: %s. %s", self._database.path, reason, advice)
+            log.warning("Cannot write %s: %s. %s", path, reason, advice)
 
 
 def _choose_timestamp(event: UsageEvent | AuditEvent, at_us: int) -> int:

@@ -227,6 +227,11 @@ class SeatDatabase:
             }
             if is_intact or isinstance(error, OSError):
                 advice = explain_unwritable(self.path.parent, "seats.*")
+                if not advice and code == sqlite3.SQLITE_BUSY:
+                    advice = (
+                        "Close any program that has the file open, and keep the state directory on"
+                        " a local disk."
+                    )
                 advice = advice or "Free up disk space, or check the disk for errors."
                 raise ConfigError(f"Cannot use {self.path}: {error}.", advice=advice) from error
             raise ConfigError(

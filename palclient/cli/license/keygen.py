@@ -27,9 +27,12 @@ def run(options: argparse.Namespace) -> int:
         ConfigError: the file exists or cannot be written, or the ``signing`` extra is missing.
     """
     from palclient.licenses.file.signing import new_key, write_key
+    from palclient.platforms.files import describe_exposed_key
 
     key = new_key()
     write_key(options.file, key)
+    if warning := describe_exposed_key(options.file):
+        print_message(f"warning: {warning}")
     public_key = key.public.hex()
     if options.json:
         print_json({"file": options.file, "public_key": public_key})
