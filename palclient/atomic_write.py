@@ -371,10 +371,14 @@ def _write_new_file(path: str, content: bytes, mode: int) -> None:
 
 
 def _open_new_file(path: str, mode: int) -> BinaryIO:
-    # Remove any file left behind by a process that was killed.
-    if os.path.lexists(path):
-        discard(path)
-    return open(path, "xb", opener=lambda name, flags: os.open(name, flags, mode))
+    def create(name: str, flags: int) -> int:
+        try:
+            return os.open(name, flags, mode)
+        except FileExistsError:
+            discard(name)  # It was left behind by a process that was killed.
+            return os.open(name, flags, mode)
+
+    return open(path, "xb", opener=create)
 
 
 def _rename_without_overwriting(temp_path: str, path: str) -> None:
