@@ -6,6 +6,7 @@
 .PHONY: test-dialogs-windows test-desktop test-frozen test-restart test-proxies test-windows
 .PHONY: test-windows-system test-refusals test-powershell test-hosts linkcheck release-check
 .PHONY: test-clusters host-tools test-partial-failures test-handovers test-archive venv-engines
+.PHONY: test-shares
 .PHONY: test-plugins
 
 define HELP_ALL
@@ -29,6 +30,7 @@ Specialized tests; each target installs the tools that it needs
                         if it is installed (Debian: apt install slurm-wlm munge)
   test-bundle           the server bundle for Linux
   test-systemd          that bundle in a Debian VM, including a reboot (root; 10 min)
+  test-shares           the cifs client and Samba in a guest (Debian 12, root; 3 min)
 
 Windows tests; all but the last two run under Wine
   test-windows          test-portable
@@ -302,6 +304,11 @@ test-restart: $(READY)
 test-proxies: $(READY)
 	@sh tools/install_proxies.sh "$$PWD/build/proxies"
 	REQUIRE_PROXIES=1 PATH="$$PWD/build/proxies/bin:$$PATH" $(BIN)/python -m pytest tests/system/proxies
+
+# The guest cannot write to the source tree, where the two plugins keep their files.
+test-shares: $(READY)
+	sh tools/share_guest/run.sh build/share-guest $(BIN)/python -m pytest -v \
+	    -p no:cacheprovider -p no:hypothesispytest tests/system/shares
 
 TESTS ?= tests
 
