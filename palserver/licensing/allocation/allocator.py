@@ -7,8 +7,9 @@ satisfy MAX, BORROW_LOWWATER and RESERVE, and leave enough seats for the checkou
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from http import HTTPStatus
 from itertools import chain
 
 from palclient.licenses.versions import version_key
@@ -102,7 +103,10 @@ class SeatAllocator(PoolView):
             for suite, spans in eligible.items()
         ]
         if len(plans) == 1:
-            return plans[0]
+            only_plan = plans[0]
+            if isinstance(only_plan, list):
+                return only_plan
+            return self._mention_borrowed_suites(only_plan, eligible)
         feasible = [
             (plan, spans)
             for plan, spans in zip(plans, eligible.values(), strict=True)
@@ -116,7 +120,20 @@ class SeatAllocator(PoolView):
             for suite, plan in zip(eligible, plans, strict=True)
             if isinstance(plan, ApiResponse)
         }
-        return self._choose_error(request, errors)
+        return self._mention_borrowed_suites(self._choose_error(request, errors), eligible)
+
+    def _mention_borrowed_suites(self, error: ApiResponse, suites: Iterable[str]) -> ApiResponse:
+        """Add the suites' borrowed seats to a denial for a lack of available seats."""
+        if error.status != HTTPStatus.CONFLICT:
+            return error
+        for suite in suites:
+            if suite and (borrowed := self.table.count_borrowed(suite)):
+                detail = (
+                    f"{error.body['detail']} Borrowed seats of the suite {suite!r}: {borrowed}."
+                    " Until it is returned, each serves only the feature that was borrowed."
+                )
+                error = ApiResponse(status=error.status, body={**error.body, "detail": detail})
+        return error
 
     def _choose_error(self, request: Checkout, errors: Mapping[str, ApiResponse]) -> ApiResponse:
         """Choose which alternative's error to report. ``errors`` is keyed by suite."""
@@ -398,7 +415,7 @@ class SeatAllocator(PoolView):
     def _queued_ahead(self, request: Checkout, suite: str) -> Iterator[Checkout]:
         """Return the queued checkouts to leave seats for, if ``request`` is served by ``suite``."""
         if suite and may_pass_queue(self, request, suite):
-            allocation = self.plan_suite_seats(request, suite)
+            allocation = self._without_queue().plan_suite_seats(request, suite)
             if allocation is not None and not allocation.seat_indexes:
                 scan = SuiteQueueScan(self, request, suite)
                 return scan.queued_ahead(lambda queued: self._can_get_suite(queued, suite))
@@ -406,11 +423,15 @@ class SeatAllocator(PoolView):
 
     def _can_get_suite(self, queued: Checkout, suite: str) -> bool:
         """Whether a checkout that `SuiteQueueScan` has not ruled out would get the suite now."""
+        # Walking the queue again for each queued checkout would take quadratic time.
+        if self._without_queue().plan_suite_seats(queued, suite) is None:
+            return False
         if has_own_seat(self, queued, suite):
             return self.plan_suite_seats(queued, suite) is not None
-        # The scan found that the queue leaves it a seat. Checking again would take quadratic time.
-        without_queue = replace(self, queue=CheckoutWaitQueue(()))
-        return without_queue.plan_suite_seats(queued, suite) is not None
+        return True  # The scan found that the queue leaves it a seat.
+
+    def _without_queue(self) -> SeatAllocator:
+        return replace(self, queue=CheckoutWaitQueue(()))
 
     def plan_suite_seats(self, request: Checkout, suite: str) -> SeatAllocation | None:
         """Allocate only the suite's seats for a component's checkout; None if it gets none now."""
@@ -471,12 +492,6 @@ class SeatAllocator(PoolView):
             f"{in_use} of {total} seats of {feature!r}{qualifier} are in use"
             f" (seats requested: {request.count}, checkouts queued: {self.queue.length(feature)})."
         )
-        suite = feature if request.id.startswith(SUITE_PREFIX) else _get_suite(selector.eligible)
-        if suite and (borrowed := self.table.count_borrowed(suite)):
-            detail += (
-                f" Borrowed seats of the suite {suite!r}: {borrowed}. Until it is returned, each"
-                " serves only the feature that was borrowed."
-            )
         # The debug log shows only the title, whose default says that all seats are taken.
         fields = {"title": "Too few seats are available"} if in_use < total else {}
         return self.retryable_error(

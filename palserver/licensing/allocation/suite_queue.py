@@ -54,6 +54,12 @@ def _has_sharing_group(pools: PoolView, request: Checkout, suite: str) -> bool:
     )
 
 
+def _describe_kind(queued: Checkout) -> tuple[object, ...]:
+    """Return what determines the suite seats that a queued checkout can use."""
+    names = (queued.holder.get(name) for name in ("user", "host", "display"))
+    return (*names, queued.address, queued.version, queued.count, queued.may_share, queued.for_s)
+
+
 class SuiteQueueScan:
     """One pass over the checkouts queued before ``request``, which shares a seat of ``suite``."""
 
@@ -74,10 +80,16 @@ class SuiteQueueScan:
         ``can_get_suite`` is the costly, exact test for those that are not ruled out.
         """
         plans_left = MAX_PLANS_PER_POLL if self._pools.queue.find(self._request.id) else inf
+        # If one of a client's jobs cannot get the suite, neither can its later jobs of that kind.
+        passed: set[tuple[object, ...]] = set()
         for queued in self._rules.queued_ahead(self._request, skip=self._is_ruled_out):
+            kind = _describe_kind(queued)
+            if kind in passed:
+                continue
             if queued.count == 1 and plans_left > 0:
                 plans_left -= 1
                 if not can_get_suite(queued):
+                    passed.add(kind)
                     continue
             yield queued
 

@@ -3,6 +3,7 @@
 import pytest
 
 from palserver.licensing.allocation import suite_queue
+from palserver.licensing.allocation.free_seats import FreeSeatCounter
 from palserver.licensing.tracking import seat_counts
 from tests.support.simulated.dispatcher import DispatcherHarness
 from tests.support.simulated.pools import pool_lines, suite_lines
@@ -154,3 +155,35 @@ def test_limits_apply_only_to_polls(monkeypatch, limit, value, expected):
     enqueue(master, "ann", version="2")
     master.checkin("second")
     assert master.checkout("ann-B", "ann", "B", version="2", queue=True) == expected
+
+
+@pytest.mark.parametrize("checkout_id, user, expected", [("new", "ann", 201), ("29", "bob", 202)])
+def test_queue_is_not_walked_for_jobs_that_need_newer_suite(
+    monkeypatch, checkout_id, user, expected
+):
+    """Walking it once for each of Bob's jobs would stall the server."""
+    master = DispatcherHarness(shared_suite(5) + suite_lines("2 permanent 1 SUITE_DUP_GROUP=U"))
+    master.checkout("first", "ann", "A", version="2")
+    master.checkout("old", "bob", "A", version="1")
+    for number in range(30):
+        master.checkout(str(number), "bob", "B", version="2", queue=True)
+    visited = []
+    get_availability = FreeSeatCounter.get_availability
+
+    def count_calls(counter, request):
+        visited.append(request)
+        return get_availability(counter, request)
+
+    monkeypatch.setattr(FreeSeatCounter, "get_availability", count_calls)
+    assert master.checkout(checkout_id, user, "B", version="2", queue=True) == expected
+    assert len(visited) < 20
+
+
+@pytest.mark.parametrize(
+    "rule, denial", [("RESERVE 1 S USER boss", "reserved"), ("MAX 1 S USER ann", "over-max")]
+)
+def test_denial_by_rule_mentions_borrowed_suite(rule, denial):
+    master = DispatcherHarness(suite_lines("1 permanent 2 BORROW SUITE_DUP_GROUP=U"), rule)
+    assert master.checkout("first", "ann", "A", for_s=3600) == 201
+    assert master.checkout("second", "ann", "B") == denial
+    assert "Borrowed seats of the suite 'S': 1." in master.last_response["detail"]
