@@ -10,7 +10,7 @@ from itertools import count
 from pathlib import Path
 from typing import cast
 
-from palclient.atomic_write import create_file, replace_file
+from palclient.atomic_write import TARGET_REMOVED_TEXT, create_file, replace_file
 from palclient.config.model import Config, ServerOverride
 from palclient.config.search import (
     find_servername,
@@ -326,9 +326,10 @@ def _set_ini_value(content: bytes, name: str, value: str) -> bytes:
 
 
 def _make_save_error(path: Path, reason: str) -> ConfigError:
+    advice = "Repair or remove that file, and check the permissions of its directory."
     return ConfigError(
         f"Cannot save SERVERNAME in {path}: {reason.rstrip('.')}.",
-        advice="Repair or remove that file, and check the permissions of its directory.",
+        advice="" if reason.startswith(TARGET_REMOVED_TEXT) else advice,
         path=str(path),
         reason="not-saved",
     )

@@ -20,7 +20,9 @@ Task = TypeVar("Task")
 Result = TypeVar("Result")
 
 STALL_THRESHOLD_S = 1.0  # After this long on one job, a worker is replaced.
-SHUTDOWN_TIMEOUT_S = 2.0  # the grace period for running jobs at shutdown
+# The grace period for running jobs at shutdown. It outlasts the 2.5 s of retries for a file that an
+# SMB share has deleted, so that the file is restored or reported.
+SHUTDOWN_TIMEOUT_S = 4.0
 MAX_CONSECUTIVE_TIMEOUTS = 2  # per group; its remaining tasks are then skipped
 MAX_THREADS = 1000  # including stalled threads, which only cost address space
 _STALL_CHECK_INTERVAL_S = 0.1

@@ -22,7 +22,13 @@ from pathlib import Path
 from typing import BinaryIO
 from weakref import WeakSet
 
-from palclient.atomic_write import create_file, discard, replace_file
+from palclient.atomic_write import (
+    SCRATCH_PREFIX,
+    TargetRemovedError,
+    create_file,
+    discard,
+    replace_file,
+)
 from palclient.core.seat_files import (
     BorrowedSeatRecord,
     BorrowMetadata,
@@ -35,6 +41,7 @@ from palclient.directories import find_borrowed_directory
 from palclient.errors import ConfigError, explain
 from palclient.file_in_use import is_locked, open_with_retries
 from palclient.licenses.machine import read_uuid_ids
+from palclient.logs import warn_visibly
 from palclient.platforms.files import make_private_directory, try_lock, wait_for_shared_lock
 from palclient.platforms.machine import read_machine_id, read_user_id
 from palclient.values import replace
@@ -232,6 +239,8 @@ class BorrowedSeatStore:
         self.reload()
         if self.content is not FILE_MISSING:
             return True
+        if any(self.path.parent.glob(f"{self.path.name}{SCRATCH_PREFIX}*.new")):
+            return True  # The user can restore the seat from this copy, so keep its metadata.
         if lock is self._write_lock:
             self.remove()
         # On Windows, a file may disappear while a writer replaces it, so check again under the
@@ -291,6 +300,11 @@ def _write_file(path: Path, content: bytes) -> None:
         make_private_directory(path.parent)
         write = _replace_in_one_step if path.exists() else create_file
         write(str(path), content)
+    except TargetRemovedError as error:
+        message = f"{path}: could not save the borrowed seat: {explain(error)}."
+        # A checkout drops this error if a server responds, and no later one finds the seat.
+        warn_visibly(message, "%s", message)
+        raise ConfigError(message, path=str(path), reason="loan-not-saved") from error
     except OSError as error:
         raise ConfigError(
             f"{path}: could not save the borrowed seat: {explain(error)}.",

@@ -7,13 +7,15 @@ from unittest.mock import Mock
 
 import pytest
 
-from palclient import atomic_write
+from palclient import ConfigError, atomic_write, save_servername
 from palclient.atomic_write import TargetRemovedError, replace_file
 from palclient.cli.redirect import main
+from palclient.client.sources.borrowed import files as borrowed_files
 from palclient.platforms.files import try_lock
 from palclient.redirect import journal_reader, plan_redirect, undo_redirect
 from palclient.redirect.apply import get_temp_file_name, remove_temp_file
 from palclient.redirect.run_history import clean_up_killed_runs
+from palclient.redirect.worker_pool import SHUTDOWN_TIMEOUT_S
 from tests.support import security_descriptors as security
 from tests.support.stubs.cifs import (
     ACCOUNT,
@@ -213,3 +215,34 @@ def test_journal_is_cleaned_up_and_appended_to_despite_mandatory_lock(ini, monke
     plan_redirect(ini, port=3).apply(journal=journal)
     undo_redirect(journal)
     assert ini.read_bytes() == OLD
+
+
+def test_interrupted_run_waits_until_deleted_file_is_reported():
+    assert sum(atomic_write.RETRY_DELAYS_S) < SHUTDOWN_TIMEOUT_S
+
+
+def test_saved_server_error_does_not_advise_removing_last_copy(mount, monkeypatch, tmp_path):
+    monkeypatch.setattr(atomic_write, "RETRY_DELAYS_S", ())
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    save_servername("1@old")
+    mount.open_paths.update(tmp_path.rglob("*.ini"))
+    with pytest.raises(ConfigError, match="to restore it") as caught:
+        save_servername("2@old")
+    assert caught.value.advice == ""
+
+
+def test_deleted_borrowed_seat_is_reported_and_keeps_its_notes(
+    mount, monkeypatch, tmp_path, caplog
+):
+    monkeypatch.setattr(atomic_write, "RETRY_DELAYS_S", ())
+    path = tmp_path / "seat.json"
+    path.write_bytes(b"{}")
+    path.with_suffix(".notes").write_bytes(b"{}")
+    mount.open_paths.add(path)
+    with pytest.raises(ConfigError):
+        borrowed_files._write_file(path, b"[]")
+    assert "to restore it" in caplog.text
+
+    monkeypatch.setattr(borrowed_files, "find_borrowed_directory", lambda: tmp_path)
+    borrowed_files.remove_orphaned_metadata()
+    assert path.with_suffix(".notes").exists()
