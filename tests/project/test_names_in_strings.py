@@ -35,8 +35,8 @@ OTHER_DOTTED_NAMES = frozenset(
 
 FOREIGN_ATTRIBUTES = frozenset(
     "BaseTransport PollSelector QShortcut _default_root _fut_waiter _tryorder addFilter"
-    " addsection buffer fileno funcargs real_monotonic sqlite_errorcode standalone stderr"
-    " strerror verify_code verify_message version_tuple winerror worker".split()
+    " addsection buffer fileno funcargs public_bytes_raw real_monotonic sqlite_errorcode"
+    " standalone stderr strerror verify_code verify_message version_tuple winerror worker".split()
 )
 """Attributes of other libraries that our code looks up by name."""
 

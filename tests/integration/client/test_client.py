@@ -873,11 +873,13 @@ def test_next_checkout_restarts_crashed_renewal_thread(
     """
     threads_before = set(threading.enumerate())
     real_wait = flow_scheduler.SocketWaker.wait
+    crashed_threads = []
 
     def failing_wait(*arguments: object) -> None:
         # Spare the renewal threads left by earlier tests.
         if threading.current_thread() in threads_before:
             return real_wait(*arguments)
+        crashed_threads.append(threading.current_thread())
         raise ValueError("filedescriptor out of range in select()")
 
     with (
@@ -889,6 +891,8 @@ def test_next_checkout_restarts_crashed_renewal_thread(
             first = client.checkout("X")
             renewal_thread = first._session.renewal_thread
             wait_until(lambda: renewal_thread._scheduler is None, "the thread has crashed")
+        for thread in crashed_threads:  # Otherwise, pytest can blame the next test for the crash.
+            thread.join(WAIT_TIMEOUT_S)
 
         second = client.checkout("X")
         first._session.leases.make_all_due(monotonic())  # force a renewal
