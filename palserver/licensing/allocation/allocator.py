@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from http import HTTPStatus
 from itertools import chain
 
 from palclient.licenses.versions import version_key
@@ -47,6 +46,8 @@ from palserver.model.license_lines import (
 from palserver.model.problems import ApiResponse
 from palserver.model.requests import Checkout
 from palserver.model.seats import SeatGrant, SeatRecord, require_grant
+
+_NO_SEAT_STATUS = 409  # The HTTP status of "seats-taken", "reserved" and "over-max".
 
 
 @fast_dataclass
@@ -124,7 +125,7 @@ class SeatAllocator(PoolView):
 
     def _mention_borrowed_suites(self, error: ApiResponse, suites: Iterable[str]) -> ApiResponse:
         """Add the suites' borrowed seats to a denial for a lack of available seats."""
-        if error.status != HTTPStatus.CONFLICT:
+        if error.status != _NO_SEAT_STATUS:
             return error
         for suite in suites:
             if suite and (borrowed := self.table.count_borrowed(suite)):
