@@ -6,8 +6,7 @@
 .PHONY: test-dialogs-windows test-desktop test-frozen test-restart test-proxies test-windows
 .PHONY: test-windows-system test-refusals test-powershell test-hosts linkcheck release-check
 .PHONY: test-clusters host-tools test-partial-failures test-handovers test-archive venv-engines
-.PHONY: test-shares
-.PHONY: test-plugins
+.PHONY: test-plugins test-shares
 
 define HELP_ALL
 

@@ -8,9 +8,13 @@ echo "Creating $1. This takes a few minutes."
 mkdir -p "$1/lists/partial" "$1/archives/partial" "$1/root/dev"
 cd "$1"
 
+apt-get update -qq
+mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | head -n 1)
+test -n "$mirror" || { echo 'apt has no Debian mirror. These tests need Debian 12.' >&2; exit 1; }
+
 # Only the newer Samba in backports refuses to rename over a file that another client has open.
 for suite in bookworm bookworm-backports; do
-    echo "deb http://deb.debian.org/debian $suite main"
+    echo "deb $mirror $suite main"
 done >sources.list
 : >status
 run_apt() {
