@@ -39,7 +39,8 @@ def test_publisher_guide_covers_trial_purchase_subscription_and_server(
     }
 
     def enter_key(dialog, shop_command):
-        dialog.wait_for_text("Trial of Sketch")
+        # After a deactivation, this button can appear late, and it then takes the focus.
+        dialog.wait_for_text("Trial of Sketch", "Buy...")
         dialog.press_button("Enter a license...")
         dialog.wait_for_text("License key:")
         dialog.submit_text(guide_runner.output_of(shop_command).lower())
