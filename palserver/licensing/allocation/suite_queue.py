@@ -5,7 +5,7 @@ seat of WRITE were kept for Bob, he would wait for Ann's suite, and she would wa
 
 Planning a full allocation for each queued checkout would stall a server with a long queue, until
 clients lose their positions. A single pass over the suite's queue therefore rules out most of them,
-and polls, which repeat every few seconds, have the limits below.
+and the remaining work is limited, especially for polls, which repeat every few seconds.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from heapq import merge
-from math import inf
 
 from palserver.licensing.allocation.free_seats import FreeSeatCounter
 from palserver.licensing.allocation.pool_view import ANY_VERSION, PoolView
@@ -25,6 +24,9 @@ MAX_PASSING_POSITION = 250
 
 MAX_PLANS_PER_POLL = 8
 """For how many queued checkouts a poll plans the suite's seat. Later candidates keep their turn."""
+
+MAX_PLANS_PER_NEW_REQUEST = 32
+"""The same limit for a request that is not queued."""
 
 
 def may_pass_queue(pools: PoolView, request: Checkout, suite: str) -> bool:
@@ -79,7 +81,8 @@ class SuiteQueueScan:
 
         ``can_get_suite`` is the costly, exact test for those that are not ruled out.
         """
-        plans_left = MAX_PLANS_PER_POLL if self._pools.queue.find(self._request.id) else inf
+        is_poll = self._pools.queue.find(self._request.id) is not None
+        plans_left = MAX_PLANS_PER_POLL if is_poll else MAX_PLANS_PER_NEW_REQUEST
         # If one of a client's jobs cannot get the suite, neither can its later jobs of that kind.
         passed: set[tuple[object, ...]] = set()
         for queued in self._rules.queued_ahead(self._request, skip=self._is_ruled_out):

@@ -157,6 +157,17 @@ def test_limits_apply_only_to_polls(monkeypatch, limit, value, expected):
     assert master.checkout("ann-B", "ann", "B", version="2", queue=True) == expected
 
 
+@pytest.mark.parametrize("hosts, expected", [(32, 201), (33, "seats-taken")])
+def test_new_request_examines_limited_number_of_clients(hosts, expected):
+    """Each one costs a full allocation, so a cluster's jobs would stall the server."""
+    master = DispatcherHarness(shared_suite(5) + suite_lines("2 permanent 1 SUITE_DUP_GROUP=U"))
+    master.checkout("first", "ann", "A", version="2")
+    master.checkout("old", "bob", "A", version="1")
+    for number in range(hosts):
+        assert master.checkout(str(number), f"bob@n{number}", "B", version="2", queue=True) == 202
+    assert master.checkout("new", "ann", "B", version="2") == expected
+
+
 @pytest.mark.parametrize("checkout_id, user, expected", [("new", "ann", 201), ("29", "bob", 202)])
 def test_queue_is_not_walked_for_jobs_that_need_newer_suite(
     monkeypatch, checkout_id, user, expected
