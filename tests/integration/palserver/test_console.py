@@ -23,9 +23,10 @@ def test_overview_shows_server_state_holders_queue_and_licenses(server):
     # Check out the seats two hours in the past.
     server.start("--ttl", "86400", clock_offset_s=-7300).checkout(user="bob")
     server.checkout(user="cy", host="laptop", count=2, for_s=DAY_S)
+    server.exec_python("clock_offset_s = 0")
+    # A request that was queued before the clock moved would expire.
     assert server.checkout(user="dee", queue=True).status == 202
 
-    server.exec_python("clock_offset_s = 0")
     page = ConsoleClient(server).get_text()
     assert f"Single server master {server.servername}" in page
     assert "3 of 3 in use · 2 borrowed · 1 queued" in page
