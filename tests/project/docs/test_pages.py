@@ -42,7 +42,7 @@ CORE_DOCS, DIALOG_DOCS, KEYS_DOCS, TOOLS_DOCS, FAKE_TRIAD_DOCS, CLI_DOCS, REDIRE
 API_DOCS = CORE_DOCS + DIALOG_DOCS + KEYS_DOCS
 EXAMPLE_TIMEOUT_S = 120.0
 BUILD = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["tool"]["hatch"]["build"]
-SDIST_PATHS = ["pyproject.toml", *BUILD["targets"]["sdist"]["include"]]
+SDIST_PATHS = ["pyproject.toml", *BUILD["targets"]["sdist"]["only-include"]]
 
 # The README's example calls a function of the reader's program.
 PRELUDE = "import builtins\nbuiltins.run_the_application = lambda lease: lease.ensure_held()\n"
@@ -219,7 +219,7 @@ def test_relative_links_and_anchors_resolve(page: Path) -> None:
         path = (page.parent / name).resolve() if name else page
         if (
             not path.exists()
-            or not any(path.is_relative_to(ROOT / included.lstrip("/")) for included in SDIST_PATHS)
+            or not any(path.is_relative_to(ROOT / included) for included in SDIST_PATHS)
             or (anchor and anchor not in anchors(path))
         ):
             broken.append(target)
