@@ -315,6 +315,7 @@ TESTS ?= tests
 # hour; select tests with TESTS=... Run `make test-compat` first, or the tests that need earlier
 # releases are skipped. Tests that use a 0.1 s server heartbeat can fail on a busy machine.
 # One test at a time: all programs under Wine share one process for their system calls.
+# Wine 8's wineserver can start to spin during a long run, so leave it a core of its own.
 test-windows:
 	@PYTHON="$(PYTHON)" tools/wine.sh setup
 	tools/wine.sh python -m pytest -m 'not slow' --timeout 900 $(TESTS)
