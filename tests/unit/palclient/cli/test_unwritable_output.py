@@ -49,7 +49,8 @@ def test_exec_keeps_exit_code(call):
 
 def test_exec_stops_job_after_loss():
     call = "make_loss_listener('F', lambda: print('stopped'))(lost)"
-    assert run_python("-c", LISTENERS + call, unwritable="stderr").stdout.strip() == b"stopped"
+    result = run_python("-c", LISTENERS + call, unwritable="stderr")
+    assert result.stdout == f"stopped{os.linesep}".encode()
 
 
 def test_redirect_changes_files_after_warning(tmp_path):
