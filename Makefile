@@ -25,7 +25,7 @@ define HELP
 Usage: make TARGET      Each target installs what it needs. Times are for two cores.
 
   demo                start three servers, kill the master, and check that the seat is kept (10 s)
-  test                run the linters and the main test suite (3 min)
+  test                run the linters and the main test suite (5 min)
   test-unit           run only the unit tests and the license key simulations (1 min)
   test-long           run the tests that are too long for `make test` (10 min)
   test-compat         test compatibility with earlier releases and their files (5 min)

@@ -1,4 +1,4 @@
-"""The command-line interface, one module per command. Nothing else in palclient prints.
+"""The command-line interface, one module per command.
 
 This package holds options, output and exit codes. Logic that applications can also call belongs
 in the library (`client`, `diagnosis`, `redirect`). `COMMANDS` lists the commands. They share:
