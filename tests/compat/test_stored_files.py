@@ -10,6 +10,7 @@ import pytest
 
 import palclient
 from palclient.cli import main
+from palclient.client.sources.borrowed.files import remove_orphaned_metadata
 from palclient.platforms import registry
 from tests.compat.internals import patch_borrower_identity, set_clock
 from tests.support.ports import closed_port
@@ -173,6 +174,19 @@ def test_released_borrowed_seat_is_verified_and_used_offline(seat_file, offline_
         assert lease.is_borrowed is True
         assert lease.valid is True
         assert lease.grant.seq == 1
+
+
+def test_borrowed_seat_is_restored_from_copy_that_0_13_0_kept(seat_file, offline_client):
+    """If a share deletes a file, its content stays in ``NAME.palclient-ID.new``."""
+    copy = seat_file.rename(f"{seat_file}.palclient-5f0c91ab.new")
+    notes = seat_file.with_suffix(".notes")
+    notes.write_bytes(b"{}")
+    remove_orphaned_metadata()
+    assert offline_client.borrowed() == ()
+    assert notes.exists()
+    copy.rename(seat_file)
+    with offline_client.checkout("F") as lease:
+        assert lease.is_borrowed is True
 
 
 def test_newer_borrowed_seat_format_is_rejected_and_left_unchanged(seat_file, offline_client):

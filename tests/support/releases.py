@@ -34,6 +34,7 @@ RELEASES = (
     "e823b24c",
     "0d6bccc1",
     "26559fef",
+    "62e85c7b",
 )
 """Oldest first. The first two both report version 0.1.0, so all are named by commit."""
 
@@ -63,7 +64,7 @@ RELAY_RELEASES = RELEASES[10:]
 
 LAST_RELEASE_WITHOUT_RELAY = RELEASES[9]
 
-RELEASES_WITHOUT_NEW_FORMAT = ("0d6bccc1", "26559fef")
+RELEASES_WITHOUT_NEW_FORMAT = ("0d6bccc1", "26559fef", "62e85c7b")
 
 COMPARED_RELEASES = (*RELEASES[:4], LAST_RELEASE_WITHOUT_RELAY, RELEASES[-1])
 """Releases whose output is compared with the current source's, which is slow.
