@@ -29,6 +29,7 @@ from palclient.environment import Environment, get_environment
 from palclient.errors import ConfigError, explain
 from palclient.formats.access_key import INI_KEY
 from palclient.formats.ini import OVERRIDDEN_SETTINGS_KEY, SITE_SETTINGS_KEY, IniDocument, read_ini
+from palclient.formats.ini_edit import protect_quotes, set_value
 from palclient.formats.ini_servername_lint import has_empty_servername
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
@@ -36,7 +37,6 @@ from palclient.platforms.files import make_private
 from palclient.redirect.edit import plan_edit
 from palclient.redirect.request import ServerNameEditOptions
 from palclient.redirect.results import FileChange, Status, apply_splices
-from palclient.text.lexical import QUOTES
 from palclient.values import quoted, replace
 
 SECTION = "License"
@@ -223,11 +223,12 @@ def _write_user_file(
         # Latin-1 maps each byte to one character, so the path's bytes are written unchanged.
         settings[CA_FILE.key] = os.fsencode(previous_tls.ca_file).decode("latin-1")
     for name, value in settings.items():
-        content = _set_ini_value(content, name, value)
+        # TLS is valid in any section; other settings must be in the same section as SERVERNAME.
+        content = set_value(content, name, value, in_any_section=name == TLS.key)
     if content == document.raw:
         return
     if damaged_content:
-        _back_up_damaged_file(path, damaged_content)
+        back_up_damaged_file(path, damaged_content)
     _store_content(path, content, is_new=is_new, has_secret=override.access_key is not None)
 
 
@@ -256,7 +257,7 @@ def _edit_servername(path: Path, document: IniDocument, servername: ServerName) 
     return document.raw
 
 
-def _back_up_damaged_file(path: Path, content: bytes) -> None:
+def back_up_damaged_file(path: Path, content: bytes) -> None:
     """Save a damaged file's content next to it, without overwriting an earlier backup."""
     names = (f"{path}.damaged{number or ''}" for number in count())
     name = next(candidate for candidate in names if not os.path.lexists(candidate))
@@ -276,8 +277,7 @@ def _collect_extra_settings(
     settings = {TLS.key: "yes"} if override.tls else {}
     if override.access_key is not None:
         key = override.access_key.header[1].removeprefix("Bearer ")
-        # The parser strips one pair of quotes, so protect a key that starts with a quote.
-        settings[INI_KEY] = f'"{key}"' if key[0] in QUOTES else key
+        settings[INI_KEY] = protect_quotes(key)
     # Record which of the other files' settings the user's file overrides.
     others = (*earlier_documents, *site_documents)
     overridden_keys = [name for name in settings if any(other.find(name) for other in others)]
@@ -306,23 +306,6 @@ def _list_own_settings(document: IniDocument) -> list[str]:
     if read_tls_settings({}, document).wanted:
         keys.append(TLS.key)
     return keys
-
-
-def _set_ini_value(content: bytes, name: str, value: str) -> bytes:
-    """Return INI content with a setting updated in place, or added below the SERVERNAME line."""
-    document = read_ini(content)
-    servername_entry = document.servername_entry()
-    # TLS is valid in any section; other settings must be in the same section as SERVERNAME.
-    entry = document.find(name, section=None if name == TLS.key else servername_entry.section)
-    if entry is not None:
-        quote_size = len(document.encode(entry.quote))
-        start = entry.span[0] - quote_size
-        end = entry.span[1] + quote_size
-        return content[:start] + document.encode(value) + content[end:]
-    line_end = re.search(_LINE_END, document.text)
-    assert line_end is not None  # A section header always precedes SERVERNAME.
-    offset = servername_entry.span[1] + len(document.encode(servername_entry.quote))
-    return content[:offset] + document.encode(f"{line_end[0]}{name}={value}") + content[offset:]
 
 
 def _make_save_error(path: Path, reason: str) -> ConfigError:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-import re
 import stat
 from collections.abc import Iterable
 from dataclasses import replace
@@ -19,6 +18,7 @@ from palclient.formats.ini import (
     make_missing_servername_error,
     read_ini,
 )
+from palclient.formats.ini_edit import plan_insertion
 from palclient.formats.ini_servername_lint import has_empty_servername
 from palclient.formats.servername import parse_servername
 from palclient.models import ServerName
@@ -47,11 +47,6 @@ from palclient.redirect.results import (
 )
 from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import format_excerpt
-from palclient.text.lexical import WHITESPACE
-
-_SECTION_HEADER = re.compile(
-    rf"(?:\A|(?<=[\r\n]))[{WHITESPACE}]*+\[(?P<name>[^\r\n]*)\][^\r\n]*+(?P<end>\r\n|\r|\n|)"
-)
 
 
 def expand_old_values(
@@ -250,54 +245,12 @@ def _plan_servername_insert(
     """Plan to insert SERVERNAME at the top of the ``--add`` section, appending it if necessary."""
     assert request.to is not None
     assert request.add is not None
-    content = document.text
-    headers = _find_section_headers(document)
-    header = _find_section(headers, request.add)
-    newline = _detect_newline(content, headers)
-    entry = f"SERVERNAME={request.to}"
-    if header is not None:
-        position = header.end()
-        # A header on the last line may have no line ending.
-        insertion = entry + newline if header["end"] else newline + entry
-    else:
-        position = len(content)
-        insertion = f"[{request.add}]{newline}{entry}{newline}"
-        if content and not content.endswith(("\r", "\n")):
-            insertion = newline + insertion
-    line, byte_offset = document.locate(position)
-    splice = Splice(start=byte_offset, old=b"", new=document.encode(insertion))
-    line += insertion[: insertion.index(entry)].count(newline)
+    line, offset, insertion = plan_insertion(document, request.add, f"SERVERNAME={request.to}")
+    splice = Splice(start=offset, old=b"", new=insertion)
     warnings = tuple(warn_about_added_key(document, request.add))
     return _make_verified_change(
         path, target, document, request.to, (splice,), request=request, line=line, warnings=warnings
     )
-
-
-def _find_section_headers(document: IniDocument) -> list[re.Match[str]]:
-    # Windows ignores a section header that directly follows a UTF-8 BOM.
-    return [
-        header
-        for header in _SECTION_HEADER.finditer(document.text)
-        if header.start() > 0 or document.encoding != "utf-8"
-    ]
-
-
-def _find_section(headers: list[re.Match[str]], name: str) -> re.Match[str] | None:
-    for header in headers:
-        if header["name"].strip(WHITESPACE).lower() == name.lower():
-            return header
-    return None
-
-
-def _detect_newline(content: str, headers: list[re.Match[str]]) -> str:
-    """Return the line ending that a file uses, preferring that of its section headers."""
-    for header in headers:
-        if header["end"]:
-            return header["end"]
-    for newline in ("\r\n", "\n"):
-        if newline in content:
-            return newline
-    return os.linesep
 
 
 def _make_verified_change(
