@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 
 from palclient.formats.ini import IniDocument, read_ini
@@ -13,15 +12,18 @@ _SECTION_HEADER = re.compile(
 )
 
 
-def plan_insertion(document: IniDocument, section: str, entry: str) -> tuple[int, int, bytes]:
+def plan_insertion(
+    document: IniDocument, section: str, entry: str, default_newline: str
+) -> tuple[int, int, bytes]:
     """Plan to put the line ``entry`` at the top of a section, which is appended if necessary.
 
-    Returns the entry's line number, the offset in ``document.raw`` and the bytes to insert there.
+    ``default_newline`` applies if the file has no line ending yet. Returns the entry's line number,
+    the offset in ``document.raw`` and the bytes to insert there.
     """
     content = document.text
     headers = _find_section_headers(document)
     header = _find_section(headers, section)
-    newline = _detect_newline(content, headers)
+    newline = _detect_newline(content, headers) or default_newline
     if header is not None:
         position = header.end()
         # A header on the last line may have no line ending.
@@ -77,11 +79,11 @@ def _find_section(headers: list[re.Match[str]], name: str) -> re.Match[str] | No
 
 
 def _detect_newline(content: str, headers: list[re.Match[str]]) -> str:
-    """Return the line ending that a file uses, preferring that of its section headers."""
+    """Return the line ending that a file uses, if any, preferring that of its headers."""
     for header in headers:
         if header["end"]:
             return header["end"]
     for newline in ("\r\n", "\n"):
         if newline in content:
             return newline
-    return os.linesep
+    return ""

@@ -46,16 +46,16 @@ def match_similar_name(name: str, value: str) -> str:
     if value in _TRUE_VALUES:
         # Accept only dropped, doubled or swapped letters. XLS and TTL are different words.
         is_anagram = sorted(name) == sorted("TLS")
-        is_typo = len(name) != len("TLS") and set(name) <= set("TLS") and _is_typo(name, "TLS")
+        is_typo = len(name) != len("TLS") and set(name) <= set("TLS") and is_typo(name, "TLS")
         return "TLS" if name in _TLS_SYNONYMS or is_anagram or is_typo else ""
     if value.endswith((".pem", ".crt", ".cer", ".der")):
-        is_similar = name.startswith(("CA", "CERT", "ROOT", "TRUST")) or _is_typo(name, "CAFILE")
+        is_similar = name.startswith(("CA", "CERT", "ROOT", "TRUST")) or is_typo(name, "CAFILE")
         return "CAFILE" if is_similar else ""
     is_proxy_value = value == "system" or value.startswith(("http://", "https://"))
-    return "PROXY" if is_proxy_value and _is_typo(name, "PROXY") else ""
+    return "PROXY" if is_proxy_value and is_typo(name, "PROXY") else ""
 
 
-def _is_typo(word: str, key: str) -> bool:
+def is_typo(word: str, key: str) -> bool:
     """Whether at most one letter is missing, added, replaced or out of place."""
     return len(word) <= len(key) + 1 and not _single_deletions(word).isdisjoint(
         _single_deletions(key)

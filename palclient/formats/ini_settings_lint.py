@@ -88,7 +88,7 @@ def _find_malformed_lines(document: IniDocument) -> Iterator[tuple[int, str, str
     parsed_lines = {entry.line for key in KEYS for entry in document.entries(key)}
     unset_keys = {key for key in KEYS if document.find(key) is None}
     lines = LINE_END.split(document.text)
-    license_section = _find_license_section_lines(document, lines)
+    license_section = find_license_section_lines(document, lines)
     for number, line in enumerate(lines, start=1):
         in_license_section = number in license_section
         if not line or number in parsed_lines or not (may_mention_key or in_license_section):
@@ -136,7 +136,7 @@ def _find_overridden_entries(document: IniDocument) -> Iterator[tuple[int, str, 
         yield ca_file.line, "CAFILE", f"line {tls.line} turns TLS off, unless PALCLIENT_TLS is yes"
 
 
-def _find_license_section_lines(document: IniDocument, lines: list[str]) -> set[int]:
+def find_license_section_lines(document: IniDocument, lines: list[str]) -> set[int]:
     """Return the numbers of the other lines in SERVERNAME's section or above the first section.
 
     A key such as ``SSL=`` anywhere else probably belongs to another application.

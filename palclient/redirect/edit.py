@@ -245,7 +245,8 @@ def _plan_servername_insert(
     """Plan to insert SERVERNAME at the top of the ``--add`` section, appending it if necessary."""
     assert request.to is not None
     assert request.add is not None
-    line, offset, insertion = plan_insertion(document, request.add, f"SERVERNAME={request.to}")
+    entry = f"SERVERNAME={request.to}"
+    line, offset, insertion = plan_insertion(document, request.add, entry, os.linesep)
     splice = Splice(start=offset, old=b"", new=insertion)
     warnings = tuple(warn_about_added_key(document, request.add))
     return _make_verified_change(

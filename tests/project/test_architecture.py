@@ -47,6 +47,7 @@ LAZY_PURE_IMPORTS = {
 PURE_PACKAGES = (
     "palclient.core",
     "palclient.formats",
+    "palclient.installer.decision",
     "palclient.licenses",
     "palclient.lmstat",
     "palclient.text",
@@ -123,6 +124,8 @@ ALLOWED_IMPORTS: dict[str, dict[str, frozenset[str]]] = {
     "palclient.file_in_use": {"time": frozenset({"sleep"})},
     # Recognizes the renewal thread, which must not block on standard error.
     "palclient.logs": {"_thread": frozenset({"get_ident"})},
+    # Loads the CA file as a client would, without network access.
+    "palclient.installer.inputs": {"ssl": frozenset({"PROTOCOL_TLS_CLIENT", "SSLContext"})},
     # Parses an address without network access.
     "palclient.text.lexical": {"socket": frozenset({"AF_INET6", "inet_pton"})},
     # A condition wakes waiting threads.
@@ -211,7 +214,7 @@ def all_modules() -> tuple[SourceModule, ...]:
 
 def sdk_modules() -> list[SourceModule]:
     """Return the modules of palclient without its command line."""
-    command_line = ("palclient.cli", "palclient.__main__")
+    command_line = ("palclient.cli", "palclient.__main__", "palclient.installer.__main__")
     return [
         module
         for module in parse_package("palclient")

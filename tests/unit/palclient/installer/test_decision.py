@@ -1,0 +1,223 @@
+"""Which settings an installation writes, depending on what has happened before."""
+
+import configparser
+import random
+
+import pytest
+
+from palclient import plan_redirect, undo_redirect
+from palclient.installer.decision import TargetState, decide, format_record, parse_record
+from tests.support.installation import KEY, NEW, OLD, OTHER_KEY, copy_name, digest
+
+RECORD = "LICENSE_INSTALLER_HASHES"
+OLD_INPUT = f"SERVERNAME={OLD}\nCAFILE=old.pem\nLICENSE_ACCESS_KEY={KEY}"
+
+
+def test_record_has_promised_format(site):
+    site.install("PROXY=System", source=OLD_INPUT.replace("lic1", "LIC1"))
+    assert site.get(RECORD) == (
+        f"cafile:{digest(copy_name())},license_access_key:{digest(KEY)},proxy:{digest('System')},"
+        f"servername:{digest(OLD)},tls:8a798890"
+    )
+
+
+@pytest.mark.parametrize("content", [None, b"\xff\xfe\0\0 unreadable"])
+def test_empty_input_leaves_target_alone(site, content):
+    if content:
+        site.write_target(content)
+    site.install("SERVERNAME=", source="SERVERNAME=")
+    assert "No settings were given" in site.log
+    assert (site.target.read_bytes() if site.target.exists() else None) == content
+
+
+def test_old_input_keeps_redirect_which_can_still_be_undone(site, tmp_path):
+    site.install(source=OLD_INPUT)
+    plan_redirect(site.target, to=NEW).apply(journal=tmp_path / "journal")
+    site.install(source=OLD_INPUT)
+    assert f"Kept SERVERNAME {NEW}: the input is for the previous servers" in site.log
+    assert "use palclient redirect" in site.log
+    assert undo_redirect(tmp_path / "journal").is_complete
+    assert site.get("SERVERNAME") == OLD
+
+
+def test_redirected_client_gets_neither_certificate_nor_key_of_old_servers(site):
+    site.install(source=OLD_INPUT)
+    site.edit("SERVERNAME", NEW)
+    content = site.target.read_bytes()
+    site.install("CAFILE=new.pem", "PROXY=system", source=OLD_INPUT.replace(KEY, OTHER_KEY))
+    assert site.target.read_bytes() == content
+    assert copy_name("new") not in site.list_files()
+
+
+def test_source_with_only_key_applies_to_redirected_client(site):
+    site.install(source=OLD_INPUT)
+    site.edit("SERVERNAME", NEW)
+    site.install(source=f"SERVERNAME=\nLICENSE_ACCESS_KEY={OTHER_KEY}")
+    site.install(source=OLD_INPUT)
+    assert (site.get("SERVERNAME"), site.get("LICENSE_ACCESS_KEY")) == (NEW, OTHER_KEY)
+
+
+def test_corrected_value_takes_effect_and_other_edits_stay(site):
+    site.install("PROXY=none", source=OLD_INPUT)
+    site.edit("PROXY", "system")
+    site.install("PROXY=none", source=OLD_INPUT.replace(KEY, OTHER_KEY))
+    assert (site.get("PROXY"), site.get("LICENSE_ACCESS_KEY")) == ("system", OTHER_KEY)
+
+
+@pytest.mark.parametrize("servers", ["27000@typo", "a;b", ""])
+def test_input_for_other_servers_overwrites_every_given_setting(site, servers):
+    site.install("SERVERNAME=27000@typo", source=OLD_INPUT)
+    site.edit("LICENSE_ACCESS_KEY", OTHER_KEY)
+    site.edit("SERVERNAME", servers)
+    site.install(source=OLD_INPUT)
+    assert (site.get("SERVERNAME"), site.get("LICENSE_ACCESS_KEY")) == (OLD, KEY)
+
+
+@pytest.mark.parametrize("servers", ["a;b", ""])
+def test_old_input_repairs_invalid_servername(site, servers):
+    site.install(source=OLD_INPUT)
+    site.edit("SERVERNAME", servers)
+    site.install(source=OLD_INPUT)
+    assert site.get("SERVERNAME") == OLD
+
+
+def test_omitted_settings_stay_for_new_servers(site):
+    site.install(source=OLD_INPUT)
+    site.install(f"SERVERNAME={NEW}")
+    assert (site.get("TLS"), site.get("CAFILE")) == ("yes", copy_name())
+    assert site.get("LICENSE_ACCESS_KEY") == KEY
+
+
+@pytest.mark.parametrize(
+    "properties, ca_file",
+    [(["TLS=no"], ""), ([f"SERVERNAME={NEW}", "TLS=yes"], ""), (["TLS=yes"], None)],
+)
+def test_ca_file_is_blanked_only_without_tls_or_for_new_servers(site, properties, ca_file):
+    site.install(source=OLD_INPUT)
+    site.install(*properties)
+    expected = copy_name() if ca_file is None else ca_file
+    assert site.get("CAFILE") == expected
+    assert f"cafile:{digest(expected)}" in site.get(RECORD)
+
+
+def test_tls_stays_on_if_blanked_ca_file_had_implied_it(site):
+    site.write_target(f"SERVERNAME=\nCAFILE={site.source.with_name('old.pem')}")
+    site.install(f"SERVERNAME={NEW}", "TLS=yes")
+    assert (site.config.tls.wanted, site.config.tls.ca_file) == (True, None)
+
+
+def test_new_ca_file_turns_tls_on_again(site):
+    site.install(source=OLD_INPUT)
+    site.edit("TLS", "no")
+    site.install("CAFILE=new.pem", source=OLD_INPUT)
+    assert (site.get("TLS"), site.get("CAFILE")) == ("yes", copy_name("new"))
+
+
+@pytest.mark.parametrize("record", ["", f"{RECORD}=", f"{RECORD}=servername:12,tls"])
+def test_file_without_record_keeps_servers_until_input_changes(site, record):
+    site.write_target(f"SERVERNAME={NEW}\n{record}")
+    site.install(source=OLD_INPUT)
+    assert (site.get("SERVERNAME"), site.get("TLS")) == (NEW, None)
+    assert site.get(RECORD) == f"servername:{digest(OLD)}"
+    assert f"Kept SERVERNAME {NEW}: no installer" in site.log
+    site.install("SERVERNAME=27000@third")
+    assert site.get("SERVERNAME") == "27000@third"
+
+
+def test_file_without_record_keeps_values_and_gains_missing_ones(site):
+    site.write_target(f"SERVERNAME={OLD.upper()}\nLICENSE_ACCESS_KEY={OTHER_KEY}\nCAFILE=gone.pem")
+    site.install(source=OLD_INPUT)
+    assert (site.get("SERVERNAME"), site.get("LICENSE_ACCESS_KEY")) == (OLD.upper(), OTHER_KEY)
+    assert (site.get("TLS"), site.get("CAFILE")) == ("yes", copy_name())
+
+
+def test_file_without_record_keeps_tls_that_its_ca_file_implies(site):
+    site.write_target(f"SERVERNAME={OLD}\nCAFILE={site.source.with_name('old.pem')}")
+    site.install("TLS=no")
+    assert site.config.tls.wanted is True
+
+
+def test_record_in_another_section_is_neither_read_nor_written(site):
+    foreign = f"[Other]\n{RECORD}=servername:{digest(NEW)}\n".encode()
+    site.write_target(foreign + f"[License]\nSERVERNAME={NEW}\n".encode())
+    site.install(f"SERVERNAME={OLD}")
+    assert site.get("SERVERNAME") == NEW
+    assert site.target.read_bytes().startswith(foreign)
+
+
+def test_record_keeps_unknown_entries_and_survives_configparser(site):
+    site.install(source=OLD_INPUT)
+    parser = configparser.ConfigParser()
+    parser.read(site.target)
+    parser["License"][RECORD] += ",zone:v2-x"
+    with site.target.open("w") as file:
+        parser.write(file)
+    site.install(source=OLD_INPUT.replace(KEY, OTHER_KEY))
+    assert site.get("LICENSE_ACCESS_KEY") == OTHER_KEY
+    assert site.get(RECORD).endswith(",zone:v2-x")
+
+
+# ------------------------------------------------------------------------------- random histories
+
+CHOICES = {
+    "SERVERNAME": ["1@a", "1@b", "1@c"],
+    "TLS": ["yes", "no"],
+    "CAFILE": ["x.pem", "y.pem"],
+    "PROXY": ["none", "system"],
+    "LICENSE_ACCESS_KEY": ["k1", "k2"],
+}
+
+
+class SimulatedClient:
+    """An INI file as a dict."""
+
+    def __init__(self):
+        self.values = {}
+        self.record = ""
+
+    def install(self, given):
+        """Apply an input, and return the values that it changed."""
+        state = TargetState(
+            values={key: value for key, value in self.values.items() if value},
+            unusable=frozenset(),
+            record=parse_record(self.record),
+        )
+        decision = decide(given, state)
+        assert decision.reasons.keys() == given.keys() | state.values.keys()
+        self.values |= decision.changes
+        self.record = format_record(decision.record)
+        return decision.changes
+
+
+def choose_input(rng):
+    given = {key: rng.choice(values) for key, values in CHOICES.items() if rng.random() < 0.6}
+    return given | {"TLS": "yes"} if "CAFILE" in given else given or {"PROXY": "none"}
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_random_histories_keep_edits_and_apply_corrections(seed):
+    rng = random.Random(seed)
+    for _ in range(60):
+        client = SimulatedClient()
+        for step in range(10):
+            given = choose_input(rng)
+            had_tls = client.values.get("TLS") == "yes"
+            client.install(given)
+            if had_tls and given.get("TLS") != "no":
+                assert client.values["TLS"] == "yes"
+            assert client.install(given) == {}
+
+            # Whatever an administrator changes next, the same input changes nothing back.
+            is_applied = client.values.get("SERVERNAME") == given.get("SERVERNAME")
+            if is_applied or "SERVERNAME" not in given:
+                key = rng.choice(list(CHOICES))
+                client.values[key] = rng.choice(CHOICES[key])
+                assert client.install(given) == {}
+
+            # An input with servers that were never used before takes full effect.
+            if "SERVERNAME" in given and rng.random() < 0.3:
+                corrected = choose_input(rng) | {"SERVERNAME": f"1@new{step}"}
+                client.install(corrected)
+                assert corrected.items() <= client.values.items()
+            if rng.random() < 0.1:
+                client.record = client.record[:-3]
