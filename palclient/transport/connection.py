@@ -15,7 +15,7 @@ from palclient.platforms import MAX_WAIT_S
 from palclient.platforms.clock import MAX_FINITE_TIMEOUT_S, monotonic
 from palclient.platforms.locks import find_gevent, get_unpatched
 from palclient.transport.failures import TransportError, convert_os_error, find_os_error
-from palclient.transport.library import httpcore
+from palclient.transport.library import NetworkStream, httpcore
 from palclient.transport.resolver import Address, get_ip_address
 from palclient.transport.sockets import SOCKET_OPTIONS, NodeKey, close_socket, socket_creation
 from palclient.transport.tls import TlsHandshake
@@ -36,12 +36,12 @@ CONNECTION_ERRORS = (
 """The exceptions that using a connection can raise."""
 
 
-class PooledConnection(httpcore.NetworkStream):
+class PooledConnection(NetworkStream):
     """The stream under an ``httpcore.HTTP11Connection``. No operation runs past ``deadline``."""
 
     def __init__(
         self,
-        stream: httpcore.NetworkStream,
+        stream: NetworkStream,
         key: NodeKey,
         address: Address,
         proxy: HttpProxy | None,

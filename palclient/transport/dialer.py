@@ -18,7 +18,7 @@ from palclient.platforms import CONNECTION_REFUSED_DELAY_S
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import new_native_lock, start_worker
 from palclient.transport.failures import TransportError, convert_connect_error, find_os_error
-from palclient.transport.library import httpcore
+from palclient.transport.library import NetworkStream, SyncBackend, httpcore
 from palclient.transport.resolver import (
     Address,
     CachingResolver,
@@ -58,11 +58,11 @@ class HappyEyeballsDialer:
         self._attempt_times: dict[Address, float] = {}
         self._errors: dict[Address, TransportError] = {}
         # The first attempt to succeed.
-        self._winner: tuple[httpcore.NetworkStream, Address] | None = None
+        self._winner: tuple[NetworkStream, Address] | None = None
         self._is_finished = False
         self._has_waited_for_dns = False
 
-    def connect(self) -> tuple[httpcore.NetworkStream, Address]:
+    def connect(self) -> tuple[NetworkStream, Address]:
         """Block until an address connects, and return the stream and that address.
 
         Raises TransportError if every attempt fails or the deadline passes.
@@ -191,14 +191,14 @@ class HappyEyeballsDialer:
         self._wakeup.notify()
 
 
-def _connect_tcp(address: Address, port: int, timeout_s: float) -> httpcore.NetworkStream:
+def _connect_tcp(address: Address, port: int, timeout_s: float) -> NetworkStream:
     """Open a TCP connection to one address. Raises TransportError on failure."""
     _family, (ip, _port, *ipv6_fields) = address
     scope_id = ipv6_fields[-1] if ipv6_fields else 0
     if scope_id and "%" not in ip:
         ip = f"{ip}%{scope_id}"  # A link-local address needs its zone.
     try:
-        stream = httpcore.SyncBackend().connect_tcp(ip, port, timeout_s)
+        stream = SyncBackend().connect_tcp(ip, port, timeout_s)
     except httpcore.ConnectTimeout:
         raise _make_connect_timeout_error(timeout_s) from None
     except Exception as error:  # noqa: BLE001 - audit hooks and test guards can raise anything

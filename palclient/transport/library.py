@@ -9,6 +9,22 @@ from __future__ import annotations
 import encodings.idna  # noqa: F401 - ``socket`` loads it for the first connection
 
 import httpcore
+
+from palclient.errors import ConfigError
+
+# A plugin's host may have an httpcore that is older than required, and that hides the bundled one.
+try:
+    from httpcore import NetworkStream, SyncBackend
+except ImportError:
+    try:
+        from httpcore.backends.base import NetworkStream  # type: ignore[import-not-found, no-redef]
+        from httpcore.backends.sync import SyncBackend  # type: ignore[import-not-found, no-redef]
+    except ImportError:
+        raise ConfigError(
+            f"httpcore {httpcore.__version__} is too old for palclient: {httpcore.__file__}",
+            advice="Upgrade httpcore and httpx there, or remove them so that bundled ones apply.",
+        ) from None
+
 import httpx
 
-__all__ = ["httpcore", "httpx"]
+__all__ = ["NetworkStream", "SyncBackend", "httpcore", "httpx"]
