@@ -248,18 +248,27 @@ def checkin_loop(leases: LeaseTable, context: RequestRoutingContext, *, now: flo
     """Send queued check-ins to the master. Runs forever.
 
     Each check-in is retried until a master confirms it or its seats must have expired.
+
+    If a network drops the responses, requests still arrive, but timeouts shrink each one to its
+    first ID. Failed rounds therefore alternate between the ends of the queue. Otherwise, the oldest
+    ID would hold back the check-ins of all later checkouts whose grants were dropped.
     """
+    is_newest_first = False
     while True:
         ids = leases.next_checkin_batch(now)
         if not ids:
+            is_newest_first = False
             event = yield FlowStep()  # Sleep until woken by a new check-in.
             now = event.now
             continue
+        if is_newest_first:
+            ids = ids[::-1]
         started_at = now
         result = yield from send_checkin(
             ids, context, now=now, timeout_s=CHECKIN_RETRY_INTERVAL_S, idle=leases.idle_ids
         )
         leases.confirm_checkins(result.ids)
+        is_newest_first = not result.ids and not is_newest_first
         now = result.now
         if len(result.ids) < len(ids):
             # Some check-ins were not confirmed. Pause before retrying them.
