@@ -96,6 +96,10 @@ NO_MASTER_YET = ("No master ", "The triad has no master", "electing")
 NOT_GRANTING_MESSAGE = "No license server can grant seats at the moment"
 OVERLOAD_ADVICE = "Try again later, and check the load on that server."
 RETRY_ADVICE = "Try again shortly. If the problem persists, run palclient doctor."
+PORTAL_ADVICE = (
+    "On a public network, a login page may have responded instead: sign in to that network, and"
+    " connect to your VPN."
+)
 FIX_CAUSE_ADVICE = "Fix the problem reported above. See the server's log for details."
 
 # The message and advice for each outcome that makes a server unusable.
@@ -115,7 +119,7 @@ UNUSABLE_SERVER_ERRORS = {
         "No license server has a certificate that this computer trusts",
         (
             "Check that the names in SERVERNAME match the servers' certificates, and that the"
-            " correct CA file is configured (palclient config)."
+            f" correct CA file is configured (palclient config). {PORTAL_ADVICE}"
         ),
     ),
     FailureKind.NOT_SIGNED.value: (
@@ -130,6 +134,7 @@ UNUSABLE_SERVER_ERRORS = {
         (
             "Enable TLS on the servers, because palclient will not fall back to an unencrypted"
             " connection. Run palclient config to see which setting requires TLS."
+            f" {PORTAL_ADVICE}"
         ),
     ),
 }
@@ -372,6 +377,7 @@ def _classify_outage(
             (
                 "Check that the ports in SERVERNAME are correct (palclient config), that no proxy"
                 " is intercepting requests, and that the client and server versions are compatible."
+                f" {PORTAL_ADVICE}"
             ),
         )
     return (

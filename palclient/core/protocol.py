@@ -504,7 +504,7 @@ def decode(request: Request, response: HttpResponse) -> Reply:
 
 def _read_reply(request: Request, response: HttpResponse) -> Reply:
     """Parse a response as either an error reply or the reply type that ``request`` expects."""
-    body = _parse_object(response.body)
+    body = parse_body(response.body)
     sender = NodeInfo(
         node=read_printable(body, "node"),
         role=read_role(body, "role"),
@@ -525,7 +525,8 @@ def _read_reply(request: Request, response: HttpResponse) -> Reply:
     return reply
 
 
-def _parse_object(body: bytes) -> Mapping[str, Any]:
+def parse_body(body: bytes) -> Mapping[str, Any]:
+    """Parse a response body. Raises InvalidReplyError if it is not a JSON object."""
     try:
         value = json.loads(body)
     except (ValueError, RecursionError) as error:

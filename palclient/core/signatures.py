@@ -16,6 +16,8 @@ from hashlib import sha256
 from typing import Any
 
 from palclient.core.flow import FailureKind, HttpRequest, HttpResponse, RequestFailure
+from palclient.core.json_fields import InvalidReplyError
+from palclient.core.protocol import parse_body
 from palclient.values import Value, replace
 
 # A triad needs only a few licenses, but an untrusted server could send any number.
@@ -166,8 +168,8 @@ class ResponseVerifier:
     ) -> HttpResponse | RequestFailure:
         """Return the response if its signature and the server's license are both valid.
 
-        Otherwise, return a ``NOT_SIGNED`` failure. ``nonce`` is the random value that was sent with
-        ``request``. In a batch response, results for unlicensed features are removed.
+        Otherwise, return a failure. ``nonce`` is the random value that was sent with ``request``.
+        In a batch response, results for unlicensed features are removed.
         """
         # Classify by the request, not the body: JSON has many ways to spell a field name.
         is_grant = request.method == "PUT" and response.status in (200, 201)
@@ -178,6 +180,8 @@ class ResponseVerifier:
         else:
             subject = _hash_request(nonce, request)
         server_license = self._verify_signature(response, subject)
+        if server_license == UNSIGNED:
+            return _make_unsigned_failure(response)
         if isinstance(server_license, str):
             return _make_failure(response, server_license)
 
@@ -272,6 +276,15 @@ def _make_failure(
         detail=detail,
         is_feature_missing=is_feature_missing,
     )
+
+
+def _make_unsigned_failure(response: HttpResponse) -> RequestFailure:
+    """Build the failure for an unsigned response, without blaming the license for a web page."""
+    try:
+        parse_body(response.body)
+    except InvalidReplyError as error:
+        return replace(_make_failure(response, str(error)), kind=FailureKind.NOT_OURS)
+    return _make_failure(response, UNSIGNED)
 
 
 def _check_grant(server_license: SignedLicense, response: HttpResponse, today: date) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from enum import Enum
 
+from palclient.core.error_messages import PORTAL_ADVICE
 from palclient.core.relay_probe import RELAY_ADVICE
 from palclient.core.servername_check import MismatchKind
 from palclient.values import Value
@@ -64,6 +65,7 @@ _CORRECT_NAMES = "Correct SERVERNAME. Run `palclient config` to see where it is 
 _WAIT = "Wait until a seat is returned. `palclient status --usage` shows who holds the seats."
 _NEW_LICENSE = "Install a new license file on each server."
 _OVERLOADED = "The master is overloaded, but the network is working. Check the server's load."
+_MTU = "A VPN may be dropping large responses; if you use one, try a lower MTU."
 _ACCESS_KEY = (
     "Ask the server administrator for an access key, and add it as LICENSE_ACCESS_KEY"
     " next to SERVERNAME. `palclient config` shows which key is in use."
@@ -143,11 +145,13 @@ TLS = CheckDefinition(
     subject="each server has a certificate that this computer trusts",
     reasons={
         "no-tls": _failure(
-            "Enable TLS on this server. Set TLS=no only if none of the servers uses TLS."
+            f"{PORTAL_ADVICE} Otherwise, enable TLS on this server. Set TLS=no only if none of the"
+            " servers uses TLS."
         ),
         "not-trusted": _failure(
-            "If the certificate has expired, renew it. If the host name does not match, use the"
-            " certificate's name in SERVERNAME. If the issuer is unknown, add it to CAFILE."
+            f"{PORTAL_ADVICE} Otherwise, if the certificate has expired, renew it. If the host name"
+            " does not match, use the certificate's name in SERVERNAME. If the issuer is your"
+            " organization's, add it to CAFILE."
         ),
     },
     redactable=("no-tls",),
@@ -160,6 +164,7 @@ ANSWERS = CheckDefinition(
         "silent": _failure(
             "The server accepts connections but does not respond. Restart it if it is frozen or"
             " overloaded. If it is a FLEXnet server, use --lmstat."
+            f" {_MTU}"
         ),
         "cut-off": _failure(
             f"{CUT_OFF_ADVICE} Otherwise, check for a firewall, or use --lmstat for a FLEXnet"
@@ -167,7 +172,7 @@ ANSWERS = CheckDefinition(
         ),
         "other-service": _failure(
             "An unrelated service or a proxy is responding on this port. Correct the port, or"
-            " bypass the proxy for the license servers."
+            f" bypass the proxy for the license servers. {PORTAL_ADVICE}"
         ),
         "gateway": _failure(
             "A proxy or load balancer returned an error. Check the credentials in PROXY, and make"
@@ -328,7 +333,7 @@ FEATURES = CheckDefinition(
         "overloaded": _failure(_OVERLOADED),
         "unauthorized": _failure(_ACCESS_KEY),
         "no-answer": _failure(
-            "The master only responds to status requests. Check its load and its log."
+            f"The master only responds to status requests. Check its load and its log. {_MTU}"
         ),
         "unknown": _failure(
             "Check the feature name and the servers' license file. The server log lists any"

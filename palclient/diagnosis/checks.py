@@ -306,7 +306,9 @@ def _check_signatures(data: DiagnosticData) -> Assessment:
     has_publisher_keys = data.is_signed
     if not has_publisher_keys:
         return SkippedCheck(message="no publisher keys were given")
-    nodes = _list_reached_servers(data)
+    # After these failures, there was no license server's response to verify.
+    unverified = {*_TLS_FAILURE_REASONS, *_RESPONSE_FAILURE_REASONS}
+    nodes = [node for node in _list_connected(data) if node.outcome not in unverified]
     if not nodes:
         return _NO_RESPONSE
     findings = [

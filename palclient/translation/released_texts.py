@@ -8,6 +8,29 @@ any existing entry in place: the entries of a text that was reworded twice form 
 RELEASED_IDS = {
     # user_messages.py, errors.py
     (
+        "The server that responded does not offer a secure connection (TLS), but your settings or"
+        " the address that you entered require one. Check your network or VPN connection and the"
+        " name of the server, or ask your administrator."
+    ): (
+        "The license server does not offer a secure connection (TLS), but your settings or the"
+        " address that you entered require one. Check the name of the server, or ask your"
+        " administrator."
+    ),
+    (
+        "The server that responded has a certificate from an authority that this computer does not"
+        " trust. Check your network or VPN connection, or ask your administrator."
+    ): (
+        "The license server's certificate was issued by an authority that this computer does not"
+        " trust. Ask your administrator to add it as a trusted authority."
+    ),
+    (
+        "Could not establish a secure connection to the license server. Check your network or VPN"
+        " connection, the server name and this computer's date, or ask your administrator."
+    ): (
+        "Could not establish a secure connection to the license server. Check the server name and"
+        " this computer's date, or ask your administrator."
+    ),
+    (
         "Too few licenses for {feature} are free, or others are ahead of you in the queue."
         " Try again later."
     ): "All licenses for {feature} are in use. Try again when one is free.",

@@ -69,9 +69,12 @@ BORROW_DENIALS = {
     "not-included": DENIALS["not-borrowable"],
 }
 
+# A hotel's login page causes the same TLS failures as a misconfigured server, so the three texts
+# for them mention the network.
 NO_TLS = mark(
-    "The license server does not offer a secure connection (TLS), but your settings or the address"
-    " that you entered require one. Check the name of the server, or ask your administrator."
+    "The server that responded does not offer a secure connection (TLS), but your settings or the"
+    " address that you entered require one. Check your network or VPN connection and the name of"
+    " the server, or ask your administrator."
 )
 # Keyed by `Probe.outcome`, for servers that were reached but could not be used.
 UNUSABLE = {
@@ -80,8 +83,8 @@ UNUSABLE = {
         " the server, or ask your administrator."
     ),
     "not trusted": mark(
-        "Could not establish a secure connection to the license server. Check the server name and"
-        " this computer's date, or ask your administrator."
+        "Could not establish a secure connection to the license server. Check your network or VPN"
+        " connection, the server name and this computer's date, or ask your administrator."
     ),
     "no TLS": NO_TLS,
 }
@@ -89,8 +92,8 @@ UNUSABLE = {
 # contain it too, so it must never be reworded.
 UNKNOWN_ISSUER_DETAIL = "its certificate has an unknown issuer"
 UNKNOWN_ISSUER = mark(
-    "The license server's certificate was issued by an authority that this computer does not"
-    " trust. Ask your administrator to add it as a trusted authority."
+    "The server that responded has a certificate from an authority that this computer does not"
+    " trust. Check your network or VPN connection, or ask your administrator."
 )
 
 SITE_SERVER_DIFFERS = mark(

@@ -41,7 +41,7 @@ def skip_encoding() -> Iterator[None]:
     with (
         patch.object(dispatch, "encode", _to_unencoded_request),
         patch.object(server_selection, "encode", _to_unencoded_request),
-        patch.object(protocol, "_parse_object", lambda body: body),
+        patch.object(protocol, "parse_body", lambda body: body),
     ):
         yield
 
