@@ -79,6 +79,7 @@ def test_unconfirmed_return_limits_lease_to_one_ttl_and_is_retried(borrower, fau
     lease = borrower.checkout_and_borrow()
     error = borrower.fail_with_fault(fault, lease.return_borrowed)
     assert "retried in the background" in error.advice
+    assert "no longer be used offline" in error.advice
     assert 0 < lease.expires_in() < TTL_S
     assert "return is not confirmed" in borrower.start_client().borrowed()[0].problem
 
@@ -97,12 +98,41 @@ def test_return_rejects_other_user_and_unborrowed_feature(borrower):
     assert config_error_reason(borrower.start_client().return_borrowed, "G") == "no-loan"
 
 
+@pytest.mark.parametrize("machines", [("laptop", "desktop"), ("desktop", "laptop")])
+def test_return_skips_seat_of_another_computer(make_borrower, machines):
+    """Two computers share a home directory. Both orders of the seats' files must work."""
+    borrower = make_borrower(seats=2)
+    for machine in machines:
+        with patch.object(files, "read_machine_id", return_value=machine):
+            borrower.start_client().borrow("F", for_s=HOUR_S)
+
+    with patch.object(files, "read_machine_id", return_value="laptop"):
+        client = borrower.start_client()
+        assert [seat.problem for seat in client.return_borrowed("F")] == [""]
+        assert [seat.problem for seat in client.borrowed()] == [
+            "it was borrowed on another computer"
+        ]
+        assert config_error_reason(client.return_borrowed, "F") == "loan-foreign"
+    assert borrower.used_and_borrowed_counts() == (1, 1)
+
+
+def test_error_says_that_seat_is_unusable_after_return_may_have_arrived(borrower):
+    borrower.start_client().borrow("F", for_s=HOUR_S)
+    # The second attempt sends nothing, but the first has already made the seat unusable.
+    for fault in "drop-responses", "offline":
+        borrower.set_network_fault(fault)
+        with pytest.raises(TriadUnavailable, match=r"stays borrowed.*no longer be used offline"):
+            borrower.start_client().return_borrowed("F", timeout=1)
+    assert "return is not confirmed" in borrower.start_client().borrowed()[0].problem
+
+
 def test_offline_return_succeeds_only_after_seat_expires(borrower):
     borrower.start_client().borrow("F", for_s=HOUR_S)
     borrower.set_network_fault("offline")
     with pytest.raises(TriadUnavailable) as exc_info:
         borrower.start_client().return_borrowed("F", timeout=1)
     assert "stays borrowed" in exc_info.value.advice
+    assert "no longer be used offline" not in exc_info.value.advice
 
     borrower.simulation.suspend_clients(HOUR_S)
     assert len(borrower.start_client().return_borrowed("F")) == 1

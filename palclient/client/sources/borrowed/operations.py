@@ -69,6 +69,9 @@ from palclient.platforms.clock import monotonic
 from palclient.values import replace
 
 STAYS_BORROWED_ADVICE = "The seat stays borrowed; try again later."
+NOT_USABLE_OFFLINE_ADVICE = (
+    "The seat can no longer be used offline, because the request to return it may have arrived."
+)
 
 
 # --- Borrowing ---
@@ -314,12 +317,14 @@ def return_borrowed_seats_flow(
     """Return all of the user's borrowed seats of a feature to the servers, and list them.
 
     ``return_used`` handles seats that a lease in ``lease_sessions`` is using, and ``return_unused``
-    handles the rest.
+    handles the rest. A shared home directory can also hold the seats of other computers or users,
+    which are skipped unless there are no others.
 
     Raises:
         ConfigError: No seat is borrowed, another process is using it, or it belongs to another
             computer, user or triad.
-        TriadUnavailable: No master responded. The seats stay borrowed.
+        TriadUnavailable: No master responded. The seats stay borrowed, but one whose return may
+            have arrived cannot be used offline.
     """
     # Return unconfirmed seats last. In files from release 0.3.0, such a seat can be the pending
     # extension of another, which must not stay usable after its extension is released.
@@ -329,7 +334,8 @@ def return_borrowed_seats_flow(
             f"This user has no borrowed {feature} seat on this computer."
         )
     returned_seats: list[BorrowedSeat] = []
-    for store in stores:
+    own_stores = [store for store in stores if _is_owned_by_user(store)]
+    for store in own_stores or stores:
         returned_seats.append(offline_use.describe_seat(session.verifier, store))
         record = _find_lease_using(store, lease_sessions)
         if record is not None and not offline_use.has_expired(store):
@@ -466,9 +472,12 @@ def _return_locked_seat(sender: BorrowRequestSender, store: BorrowedSeatStore) -
     seat_to_keep = seat.after_return(result)  # None if the servers have released the seat.
     if seat_to_keep is not None:
         store.write(seat_to_keep)
+        error = make_request_error(seat.build_return_request(), result)
         if isinstance(result, MasterResponse) and not seat.is_from(result.reply.sender):
-            raise make_wrong_cluster_error(seat, result.reply.sender.node)
-        raise make_request_error(seat.build_return_request(), result)
+            error = make_wrong_cluster_error(seat, result.reply.sender.node)
+        if seat_to_keep.is_returning:
+            error.advice = f"{NOT_USABLE_OFFLINE_ADVICE} {error.advice}"
+        raise error
     if extension is not None:
         # An unfinished request to extend the borrowing period may have changed the seat's ID, so
         # check in the other ID too.
@@ -501,7 +510,10 @@ def _convert_to_regular_seat(
                 raise
             converter.retry_in_background(operation_lock)
             if isinstance(error, PalError):
-                error.advice = f"The return will be retried in the background. {error.advice}"
+                error.advice = (
+                    "The return will be retried in the background."
+                    f" {NOT_USABLE_OFFLINE_ADVICE} {error.advice}"
+                )
             raise
         converter.close()
     # Older servers cannot convert a seat, so wait while the lease checks out a new one.
