@@ -46,8 +46,8 @@ def match_similar_name(name: str, value: str) -> str:
     if value in _TRUE_VALUES:
         # Accept only dropped, doubled or swapped letters. XLS and TTL are different words.
         is_anagram = sorted(name) == sorted("TLS")
-        is_typo = len(name) != len("TLS") and set(name) <= set("TLS") and is_typo(name, "TLS")
-        return "TLS" if name in _TLS_SYNONYMS or is_anagram or is_typo else ""
+        is_misspelled = len(name) != len("TLS") and set(name) <= set("TLS") and is_typo(name, "TLS")
+        return "TLS" if name in _TLS_SYNONYMS or is_anagram or is_misspelled else ""
     if value.endswith((".pem", ".crt", ".cer", ".der")):
         is_similar = name.startswith(("CA", "CERT", "ROOT", "TRUST")) or is_typo(name, "CAFILE")
         return "CAFILE" if is_similar else ""
