@@ -333,7 +333,7 @@ class LicenseSourceRefresher(_ServerSeatSwitcher):
     def _reload_config(self) -> Flow[CheckoutTimeouts]:
         """Reload the server configuration, and return the timeouts minus the time that took."""
         limits = self._limits
-        load_flow = self._config_loader.load(limits.timeout_s)
+        load_flow = self._start_load()
         if load_flow is not None:  # The load has not finished yet, so wait for it.
             remaining_s = yield from load_flow
             limits = replace(limits, timeout_s=remaining_s)
@@ -350,6 +350,9 @@ class LicenseSourceRefresher(_ServerSeatSwitcher):
             self._config_loader = client_loader
             self._route = client_loader.configured_route
         return limits
+
+    def _start_load(self) -> Flow[float] | None:
+        return self._config_loader.load(self._limits.timeout_s)
 
     def _check_for_borrowed_seats(self, timeout_s: float) -> Flow[bool | None]:
         """Return whether there may be a borrowed seat to switch to, or None if its directory hangs.
@@ -450,13 +453,24 @@ class LicenseSourceRefresher(_ServerSeatSwitcher):
 
 
 class LostLeaseRestorer(LicenseSourceRefresher):
-    """Refreshes a lost lease for a ``seat()`` call, without undoing an administrator's removal."""
+    """Refreshes a lost lease for a ``seat()`` call, without undoing an administrator's removal.
+
+    The call has just loaded its configuration, so this uses the call's loader as it is. A new
+    loader would have no earlier settings to fall back on if the INI file's share hangs.
+    """
 
     replaces_removed_seat = False
 
     def __init__(self, record: LeaseRecord, limits: CheckoutTimeouts, offline: str) -> None:
         super().__init__(record, limits, override=None)
+        self._config_loader = self.lease_context.config_loader
         self._offline = offline
+
+    def _start_load(self) -> None:
+        return None
+
+    def _share_reloaded_config(self, client_loader: ConfigLoader, target: ClusterSession) -> None:
+        """Do nothing, because a copy would make the loader forget that its last read failed."""
 
     def acquire_seats(self, call: ReroutingCall) -> Flow[None]:
         """Request the lease's seats again, unless it was removed. Raises PalError."""

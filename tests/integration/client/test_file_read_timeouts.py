@@ -8,6 +8,7 @@ import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from math import inf
 
 import pytest
 
@@ -174,6 +175,19 @@ def test_joining_shared_seat_reads_no_file(network_share):
         with palclient.seat("F", ini=network_share.ini) as second:
             assert second.id == first.id
             assert network_share.blocked_threads == []
+
+
+def test_seat_restores_lost_handle_with_cached_settings(network_share, caplog):
+    with palclient.seat("F", ini=network_share.ini) as kept:
+        network_share.release()  # waits for pending reads
+        network_share.hang()
+        for _ in range(2):
+            kept._session.leases.suspend(kept._record, claim_at=inf)
+            assert not kept.valid
+            with palclient.seat("F", ini=network_share.ini) as second:
+                assert second.id == kept.id
+                assert kept.valid
+    assert caplog.text.count("timed out") == 1
 
 
 @pytest.mark.parametrize("client_class", [Client, AsyncClient])

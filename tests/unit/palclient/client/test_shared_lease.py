@@ -7,7 +7,7 @@ from palclient.client.shared_lease import LINGER_S
 from palclient.client.sources.switching import LostLeaseRestorer
 from palclient.core.checkout import sleep
 from tests.support.simulated.clients import TTL_S
-from tests.support.simulated.redirects import IDLE_TIMEOUT_S
+from tests.support.simulated.redirects import IDLE_TIMEOUT_S, TWO_SEATS
 
 pytestmark = pytest.mark.usefixtures("isolated_default_clients")
 
@@ -193,7 +193,7 @@ def test_call_does_not_restore_removed_lease(scenario, seat):
 def test_call_does_not_restore_lease_whose_removal_is_unconfirmed(
     scenario, seat, monkeypatch, reload_s
 ):
-    """Either the call or, if the INI file is slow, the renewal thread learns of it first."""
+    """Either the call or, if the call is delayed, the renewal thread learns of it first."""
     reload_config = LostLeaseRestorer._reload_config
 
     def reload_slowly(restorer):
@@ -223,3 +223,13 @@ def test_restoring_call_uses_its_own_offline_argument(scenario, seat):
     scenario.client.borrow("F", for_s=3600)
     scenario.old_server.is_down = True
     assert seat(timeout=1).is_borrowed
+
+
+def test_restoring_call_follows_redirect_although_old_server_works(scenario, seat):
+    kept = seat()
+    go_idle(scenario, kept)
+    new_server = scenario.admin.redirect_to_new_server(TWO_SEATS)
+    assert seat().id == kept.id
+    assert new_server.seats_in_use() == 1
+    scenario.simulation.advance(1)
+    assert scenario.old_server.seats_in_use() == 0
