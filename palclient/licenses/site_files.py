@@ -6,7 +6,7 @@ import os
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from pathlib import Path
+from pathlib import Path, PureWindowsPath
 
 from palclient.errors import LicenseFileError, explain
 from palclient.licenses.file.joining import make_too_large_error
@@ -22,6 +22,9 @@ from palclient.text.source import REMOVE_TXT_ADVICE, find_hidden_txt
 LICENSE_SUFFIXES = (".dat", ".lic")
 TOTAL_LIMIT_BYTES = 4 * SIZE_LIMIT_BYTES  # SIZE_LIMIT_BYTES applies after deduplication
 MAX_MISNAMED = 10  # the number of misnamed options files to report per vendor
+
+_NO_RULES_PREFIX = "No access rules are in effect: "
+_TEXT_SUFFIXES = frozenset({".opt", ".opts", ".options", ".txt", ".dat", ".cfg", ".conf", ".ini"})
 
 
 def read_licenses(paths: Iterable[str | os.PathLike[str]]) -> list[LicenseFile]:
@@ -198,23 +201,30 @@ def explain_ignored_options(
 ) -> Iterator[str]:
     """Yield a warning for each file that looks like a vendor's options file, but is not read.
 
-    Examples are ``acme.opt.txt``, a broken link, and a ``*.opt`` file that belongs to no vendor.
-    ``options_path`` is the options file in use, if any. The warnings omit the directory.
+    Examples are ``acme.opt.txt``, a broken link, a ``*.opt`` file that belongs to no vendor, and a
+    file in the daemon's place on a VENDOR line. ``options_path`` is the options file in use, if
+    any. The warnings omit the directory.
     """
     explicit_paths, default_paths = list_options_files(licenses)
     known_paths = [*explicit_paths, *default_paths]
     if options_path is not None and not _is_same_file_as_any(Path(options_path), known_paths):
         return  # --options overrides the files of all vendors.
+    prefix = _NO_RULES_PREFIX if options_path is None else ""
+    misplaced_paths = _list_misplaced_options(licenses, options_path)
+    for name in dict.fromkeys(PureWindowsPath(path).name for path in misplaced_paths):
+        yield (
+            f"{prefix}{format_excerpt(name)} is not read, because it is in the daemon's place on"
+            " the VENDOR line. To use it, write OPTIONS= before its path."
+        )
+    known_paths += misplaced_paths  # Do not report them as misnamed too.
     existing_names = {Path(path).name for path in filter(os.path.exists, default_paths)}
     reported: set[Path] = set()
     for expected in map(Path, default_paths):
         if expected.name in existing_names:
             continue
         if options_path is None:
-            prefix = "No access rules are in effect: "
             reason = f"its name must be {expected.name}"
         else:
-            prefix = ""
             reason = f"the only options file is {Path(options_path).name}"
         with suppress(OSError):
             if expected.is_symlink():
@@ -224,6 +234,35 @@ def explain_ignored_options(
                 if path not in reported:
                     reported.add(path)
                     yield f"{prefix}{format_excerpt(path.name)} is not read; {reason}."
+
+
+def _list_misplaced_options(licenses: Sequence[LicenseFile], options_path: str | None) -> list[str]:
+    """Return the daemon paths on VENDOR lines that seem to name an unused options file."""
+    used_paths = [] if options_path is None else [options_path]
+    paths = []
+    for file in licenses:
+        for vendor in file.vendors:
+            if not vendor.path:
+                continue
+            path = Path(file.path or "").parent / vendor.path
+            if _is_unlike_daemon(path, vendor.name) and not _is_same_file_as_any(path, used_paths):
+                paths.append(str(path))
+    return paths
+
+
+def _is_unlike_daemon(path: Path, vendor_name: str) -> bool:
+    """Return whether a path cannot be a vendor daemon or its directory. Opens no file.
+
+    The path may be meant for another machine or operating system, so its name is checked first.
+    """
+    portable_path = PureWindowsPath(path)  # This accepts both kinds of separator.
+    if portable_path.name.lower().removesuffix(".exe") == vendor_name.lower():
+        return False
+    if portable_path.suffix.lower() in _TEXT_SUFFIXES:
+        return not _is_directory(path)
+    with suppress(OSError):
+        return path.is_file() and not os.access(path, os.X_OK)
+    return False
 
 
 def _list_misnamed_options(expected: Path, known_paths: Sequence[str]) -> list[Path]:
