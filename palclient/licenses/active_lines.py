@@ -14,7 +14,7 @@ from datetime import date, timedelta
 from functools import cache
 
 from palclient.licenses.enforcement import find_unserved_lines
-from palclient.licenses.file.checks import ADD_SEATS_ADVICE, check_expiry
+from palclient.licenses.file.checks import ADD_SEATS_ADVICE, SECOND_FEATURE_ADVICE, check_expiry
 from palclient.licenses.file.feature_lines import FeatureLine
 from palclient.licenses.file.joining import drop_lines
 from palclient.licenses.file.model import LicenseFile
@@ -123,7 +123,7 @@ def _filter_problems(
     to_discard = {
         problem
         for problem in problems
-        if problem.advice == ADD_SEATS_ADVICE or problem.line in lines_with_inactive_renewal
+        if problem.advice == SECOND_FEATURE_ADVICE or problem.line in lines_with_inactive_renewal
     }
     to_discard -= set(effective.problems)
     return [problem for problem in problems if problem not in to_discard]

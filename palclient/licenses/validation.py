@@ -40,8 +40,8 @@ RESTORE_ADVICE = (
 
 _SIGNATURE_ERRORS = {
     SignatureStatus.ALTERED: (
-        "The signature of {} does not match: the line, or a host ID on a SERVER line, was changed"
-        " after it was signed."
+        "The signature of {} does not match: the line was changed after it was signed, or a"
+        " SERVER line's host ID or KEY= was changed or removed."
     ),
     SignatureStatus.OTHER_KEY: "{} is signed by another key.",
     SignatureStatus.VENDOR_FORMAT: (

@@ -23,6 +23,8 @@ ADD_SEATS_ADVICE = (
     "Only one FEATURE line takes effect. If you purchased both, ask the publisher for INCREMENT"
     " lines (palclient license new --add)."
 )
+_SEPARATE_FILE_ADVICE = "A renewal or an upgrade belongs in a separate file."
+SECOND_FEATURE_ADVICE = f"{ADD_SEATS_ADVICE} {_SEPARATE_FILE_ADVICE}"
 _UNSIGNED_ADVICE = (
     "palserver will serve this line, but applications that use publisher_keys will reject it. If"
     " its SIGN= field was lost, request the file again."
@@ -66,6 +68,9 @@ def check_servers(parsed: ParsedLicenseLines, log: DiagnosticLog) -> None:
         # Point to the first surplus line: the second of two, or else the fourth.
         surplus_line, _ = parsed.servers[min(server_count - 1, 3)]
         advice = "Use one for a single server, or exactly three for a triad."
+        # A whole license was probably pasted below another. A server then shows only the errors.
+        if any(line.tokens[0].line < surplus_line.tokens[0].line for line, _ in parsed.features):
+            advice += f" {_SEPARATE_FILE_ADVICE}"
         log.error(surplus_line.tokens[0], f"There are {server_count} SERVER lines.", advice)
     for index, (logical_line, _) in enumerate(parsed.servers):
         for option in logical_line.arguments[2:]:  # Skip the host and host ID.
@@ -208,7 +213,7 @@ def check_features(parsed: ParsedLicenseLines, log: DiagnosticLog) -> None:
         # Uncounted lines may repeat, because the client picks the best one.
         if feature.kind == "FEATURE" and feature.count is not None:
             if (feature.name, feature.vendor) in seen_features:
-                log.warning(name_token, f"Second FEATURE line for {name}.", ADD_SEATS_ADVICE)
+                log.warning(name_token, f"Second FEATURE line for {name}.", SECOND_FEATURE_ADVICE)
             seen_features.add((feature.name, feature.vendor))
         if not any(feature.attribute(keyword) for keyword in ("SIGN", "SIGN2", "AUTH", "KEY")):
             log.warning(name_token, f"{name} has no signature.", _UNSIGNED_ADVICE)

@@ -59,8 +59,8 @@ def check_license_file(
         return _reject_server_lines(license_file, WRONG_HOST, reason)
     for line in find_tampered_lines(license_file):
         reason = (
-            f"The signature of {line.name} is invalid. This line or the host ID on a SERVER line"
-            " was changed after the license was signed."
+            f"The signature of {line.name} is invalid. This line was changed after it was signed,"
+            " or a SERVER line's host ID or KEY= was changed or removed."
         )
         return LicenseRejection(
             code=BAD_SIGNATURE, path=license_file.path, line=line.line, reason=reason

@@ -209,14 +209,14 @@ def test_future_license_becomes_valid_when_wall_clock_jumps_forward(
             "0A0027000002",
             "0A0027000009",
             (
-                "line 5: The signature of X is invalid. This line or the host ID on a SERVER line"
-                " was changed after the license was signed. (-8)"
+                "line 5: The signature of X is invalid. This line was changed after it was signed,"
+                " or a SERVER line's host ID or KEY= was changed or removed. (-8)"
             ),
         ),
         (
             "8.0 permanent 2",
             "8.0 permanent 3",
-            "line 5: The signature of X is invalid. This line or the host ID",
+            "line 5: The signature of X is invalid. This line was changed",
         ),
     ],
 )

@@ -212,3 +212,30 @@ def test_expiry_warning_is_omitted_only_if_all_seats_are_renewed(renewed_seats, 
     renewal = f"INCREMENT CAM acme 1.0 31-dec-2031 {renewed_seats} START=1-jan-2031"
     result = validate_texts(FIVE_SEAT_LICENSE, make_signed_license(KEY, HEADER, renewal))
     assert len(check_expiry(result.license, date(2030, 12, 20))) == warning_count
+
+
+@pytest.mark.parametrize("terms", ["1.0 31-dec-2031 8", "2.0 permanent 8"])
+def test_pasted_feature_line_is_not_served_and_belongs_in_separate_file(terms):
+    new_license = make_signed_license(KEY, HEADER, f"FEATURE CAM acme {terms}")
+    pasted = validate_texts(FIVE_SEAT_LICENSE + new_license.removeprefix(HEADER))
+    assert count_seats(pasted) == {"CAM": 5}
+    assert "belongs in a separate file" in format_findings(pasted)
+    assert "INCREMENT" in format_findings(pasted)
+    assert "separate file" not in format_findings(validate_texts(FIVE_SEAT_LICENSE, new_license))
+
+
+@pytest.mark.parametrize(
+    "first_part, is_pasted", [(FIVE_SEAT_LICENSE, True), ("SERVER lic2 ANY 27000\n", False)]
+)
+def test_surplus_server_error_advises_separate_file_only_after_paste(first_part, is_pasted):
+    errors = validate_texts(first_part + TWO_SEAT_ADD_ON).errors
+    (text,) = (error.text for error in errors if "2 SERVER lines" in error.text)
+    assert ("belongs in a separate file" in text) == is_pasted
+
+
+def test_signature_error_mentions_removed_server_key():
+    key_field = f" KEY={'ab' * 32}"
+    header = HEADER.replace("27000", f"27000{key_field}")
+    text = make_signed_license(KEY, header, "FEATURE CAM acme 1.0 permanent 5")
+    (error,) = validate_texts(text.replace(key_field, "")).errors
+    assert "KEY= was changed or removed" in error.text
