@@ -73,6 +73,21 @@ def test_holder_yields_only_to_waiter_who_is_next_for_free_suite_seat(features, 
     assert master.checkout("new", "ann", "B") == expected
 
 
+def test_holder_does_not_pass_users_later_job_for_available_version():
+    """Two freed suite seats are too old for Bob's first job, but not for his second."""
+    master = DispatcherHarness(shared_suite(3) + suite_lines("2 permanent 1 SUITE_DUP_GROUP=U"))
+    assert master.checkout("cy", "cy", "B", version="2") == 201
+    for checkout_id in "ann-1", "ann-2":
+        assert master.checkout(checkout_id, "ann", "B", version="1") == 201
+    for user in "dan", "eve":
+        assert master.checkout(user, user, "A", version="1") == 201
+    assert master.checkout("bob-2", "bob", "B", version="2", queue=True) == 202
+    assert master.checkout("bob-1", "bob", "B", version="1", queue=True) == 202
+    master.checkin("dan", "eve")
+    assert master.checkout("new", "ann", "B", version="1") == "seats-taken"
+    assert master.checkout("bob-1", "bob", "B", version="1", queue=True) == 201
+
+
 def test_holder_passes_waiter_who_is_excluded_from_suite():
     master = make_full_suite()
     enqueue(master, "bob")
