@@ -611,6 +611,7 @@ def test_import_loads_no_heavy_modules_and_has_no_side_effects() -> None:
     report = json.loads(result.stdout)
     assert Path(report["from"]).parent == ROOT / "palclient"
     assert report["callable"]
+    assert "palclient.installer" not in report["loaded"]
     packages = {name.partition(".")[0] for name in report["loaded"]}
     non_stdlib = {package for package in packages if package not in sys.stdlib_module_names}
     assert non_stdlib == {"palclient"}, "Import third-party packages inside functions."

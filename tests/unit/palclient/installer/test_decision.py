@@ -81,6 +81,30 @@ def test_old_input_repairs_invalid_servername(site, servers):
     assert site.get("SERVERNAME") == OLD
 
 
+def test_input_without_servers_is_applied_again_to_file_with_invalid_servername(site):
+    site.install(f"SERVERNAME={OLD}", "PROXY=system")
+    site.edit("SERVERNAME", "a;b")
+    site.edit("PROXY", "none")
+    site.install("PROXY=system")
+    assert (site.get("SERVERNAME"), site.get("PROXY")) == ("a;b", "system")
+
+
+def test_ca_file_is_written_again_after_input_without_tls(site):
+    site.install(source=OLD_INPUT)
+    site.edit("CAFILE", "")
+    site.install("TLS=no")
+    site.install(source=OLD_INPUT)
+    assert site.get("CAFILE") == copy_name()
+
+
+def test_old_input_does_not_reformat_record(site):
+    site.install(source=OLD_INPUT)
+    site.edit(RECORD, site.get(RECORD).upper().replace(",", ", "))
+    content = site.target.read_bytes()
+    site.install(source=OLD_INPUT)
+    assert site.target.read_bytes() == content
+
+
 def test_omitted_settings_stay_for_new_servers(site):
     site.install(source=OLD_INPUT)
     site.install(f"SERVERNAME={NEW}")
@@ -113,7 +137,7 @@ def test_new_ca_file_turns_tls_on_again(site):
     assert (site.get("TLS"), site.get("CAFILE")) == ("yes", copy_name("new"))
 
 
-@pytest.mark.parametrize("record", ["", f"{RECORD}=", f"{RECORD}=servername:12,tls"])
+@pytest.mark.parametrize("record", ["", f"{RECORD}=", f"{RECORD}=servername:12", f"{RECORD}=tls"])
 def test_file_without_record_keeps_servers_until_input_changes(site, record):
     site.write_target(f"SERVERNAME={NEW}\n{record}")
     site.install(source=OLD_INPUT)

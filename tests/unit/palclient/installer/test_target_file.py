@@ -5,6 +5,7 @@ import os
 import stat
 import subprocess
 import sys
+from unittest.mock import Mock
 
 import pytest
 
@@ -42,6 +43,12 @@ def test_equal_servernames_in_two_sections_are_both_changed(site):
     site.write_target("SERVERNAME=\n[Other]\nSERVERNAME=")
     site.install(SERVERS)
     assert str(site.config.servername) == NEW
+
+
+def test_servername_that_bom_hides_from_windows_is_changed_too(site):
+    site.write_target("[License]\nSERVERNAME=\n[License]\nSERVERNAME=\n".encode("utf-8-sig"))
+    site.install(SERVERS)
+    assert site.target.read_bytes().count(SERVERS.encode()) == 2
 
 
 def test_settings_without_servers_add_blank_servername(site):
@@ -95,11 +102,13 @@ def test_deleted_certificate_is_restored_but_replaced_one_stays(site):
     assert copy.read_bytes() == certificate("new")
 
 
-def test_run_that_stops_after_certificate_keeps_old_settings_until_rerun(site, monkeypatch):
+@pytest.mark.parametrize("error", [OSError(28, "disk is full"), RuntimeError("disk is full")])
+def test_run_that_fails_after_certificate_keeps_old_settings_until_rerun(site, monkeypatch, error):
     site.install(f"SERVERNAME={OLD}", "CAFILE=old.pem")
     with monkeypatch.context() as patch:
-        patch.setattr(target_file, "replace_file", lambda *_: 1 / 0)
+        patch.setattr(target_file, "replace_file", Mock(side_effect=error))
         assert site.run(SERVERS, "CAFILE=new.pem") == 1
+    assert "disk is full" in site.log
     assert (site.get("SERVERNAME"), site.get("CAFILE")) == (OLD, copy_name())
     assert copy_name("new") in site.list_files()
     site.install(SERVERS, "CAFILE=new.pem")
@@ -155,6 +164,16 @@ def test_log_and_certificate_are_not_written_through_links(site, tmp_path, is_da
     assert site.target.with_name(copy_name()).read_bytes() == certificate()
     assert "Set SERVERNAME" in site.log
     assert not other.exists() if is_dangling else other.read_text() == "private"
+
+
+@needs_posix("symbolic links")
+def test_link_that_has_replaced_certificate_stays(site):
+    site.install(SERVERS, "CAFILE=old.pem")
+    copy = site.target.with_name(copy_name())
+    copy.unlink()
+    copy.symlink_to(site.source.with_name("new.pem"))
+    site.install(SERVERS, "CAFILE=old.pem")
+    assert copy.read_bytes() == certificate("new")
 
 
 def test_log_has_one_line_for_each_setting_and_no_secret(site):
