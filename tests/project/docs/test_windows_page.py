@@ -6,6 +6,7 @@ These need PowerShell: ``make test-powershell``.
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -116,6 +117,25 @@ def test_remediation_redirects_every_client_ini_but_no_unrelated_file(tmp_path: 
     assert run_script(DETECTION, tmp_path, PALCLIENT_INI=named_ini) == ScriptResult(exit_code=1)
     assert run_script(REMEDIATION, tmp_path, PALCLIENT_INI=named_ini) == ScriptResult(exit_code=0)
     assert run_script(DETECTION, tmp_path, PALCLIENT_INI=named_ini) == ScriptResult(exit_code=0)
+    assert [name for name in names if "@new1" in (tmp_path / name).read_text()] == client_inis
+
+
+def test_scripts_find_application_with_own_names_but_no_other_vendor(tmp_path: Path) -> None:
+    """The names are those of the shipping guide's application."""
+    client_inis = [
+        "ProgramData/Sketch/Sketch.ini",
+        "Users/ann/AppData/Local/Sketch/Sketch.ini",
+        "Program Files/Sketch/Sketch.ini",
+    ]
+    names = [*client_inis, "Program Files/Other/license.ini", "ProgramData/Other/license.ini"]
+    for name in names:
+        write_client_ini(tmp_path / name)
+    remediation, detection = (
+        re.sub(r"\$app = .*\n\$names = .*", '$app = "Sketch"\n$names = "Sketch.ini"', script)
+        for script in (REMEDIATION, DETECTION)
+    )
+    assert run_script(detection, tmp_path) == ScriptResult(exit_code=1)
+    assert run_script(remediation, tmp_path) == ScriptResult(exit_code=0)
     assert [name for name in names if "@new1" in (tmp_path / name).read_text()] == client_inis
 
 
