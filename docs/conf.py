@@ -70,6 +70,7 @@ MENU = {
     "Start": ["install", "tutorial", "troubleshooting", "upgrade", "benchmarks"],
     "How to": [
         "howto/ship-an-application",
+        "howto/build-an-installer",
         "howto/web-shop",
         "howto/manage-licenses",
         "howto/run-a-server",
@@ -90,6 +91,7 @@ MENU = {
         "reference/dialog",
         "reference/license-keys",
         "reference/tools-api",
+        "reference/installer",
         "reference/docstrings",
         "reference/cli",
         "reference/redirect",

@@ -6,7 +6,7 @@
 .PHONY: test-dialogs-windows test-desktop test-frozen test-restart test-proxies test-windows
 .PHONY: test-windows-system test-refusals test-powershell test-hosts linkcheck release-check
 .PHONY: test-clusters host-tools test-partial-failures test-handovers test-archive venv-engines
-.PHONY: test-plugins test-shares
+.PHONY: test-plugins test-shares test-installers
 
 define HELP_ALL
 
@@ -36,6 +36,7 @@ Windows tests; all but the last two run under Wine
   test-windows-system   only the operating system's tests and most of the server's unit tests
   test-dialogs-windows  the frozen Tk and Qt examples
   test-bundle-windows   the server bundle for Windows
+  test-installers       the example MSI and NSIS installers (Debian, root; 6 min)
   test-powershell       the scripts for Intune, in PowerShell 7
   test-refusals         test-portable, with connection refusals delayed by 2 s (Linux, root)
 
@@ -271,6 +272,17 @@ test-dialogs-windows: export WINE_HOME = $(CURDIR)/$(VENV)-wine-dialogs
 test-dialogs-windows: desktop-tools
 	@PYTHON="$(PYTHON)" tools/wine.sh setup qt
 	TEST_WINE=1 REQUIRE_DESKTOP=1 $(DESKTOP)/bin/python -m pytest tests/system/packaging/frozen/test_windows.py
+
+INSTALLER_TOOLS := wixl msitools nsis
+
+# Uses a separate Wine installation, because the test installs software in it.
+test-installers: export WINE_HOME = $(CURDIR)/$(VENV)-wine-installers
+test-installers: $(READY)
+	@type wixl msibuild makensis >/dev/null 2>&1 || \
+	    { apt-get update -qq && apt-get install -qq -y --no-install-recommends $(INSTALLER_TOOLS); } || \
+	    { echo 'Install these Debian packages: $(INSTALLER_TOOLS)' >&2; exit 1; }
+	@PYTHON="$(PYTHON)" tools/wine.sh setup
+	TEST_INSTALLERS=1 $(BIN)/python -m pytest tests/system/packaging/test_installers.py
 
 test-desktop: test-gui
 	$(DESKTOP)/bin/python -m pytest tests/project/examples tests/integration/runtime/test_event_loop_types.py

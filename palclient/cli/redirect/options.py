@@ -125,7 +125,7 @@ def _add_edit_options(group: Any) -> None:
         "--make-ini",
         metavar="FILE",
         type=file_name,
-        help="with --to, create this INI file for client installers and exit",
+        help="with --to, create this INI file (only SERVERNAME) for client installers and exit",
     )
 
 

@@ -70,6 +70,8 @@ BLOCK_RUNNERS = {
     ("docs/howto/external-etcd.md", "sh"): "tests/system/hosts/test_triad_guides.py",
     ("docs/howto/ship-an-application.md", "sh"): "tests/support/processes/guides.py",
     ("docs/howto/ship-an-application.md", "py"): "tests/support/processes/guides.py",
+    ("docs/howto/build-an-installer.md", "sh"): "tests/system/packaging/test_installers.py",
+    ("docs/howto/build-an-installer.md", "py"): "tests/system/packaging/test_installers.py",
     ("docs/howto/manage-licenses.md", "sh"): "tests/project/docs/test_server_guides.py",
     ("docs/howto/manage-licenses.md", "py"): "tests/project/docs/test_server_guides.py",
     ("docs/howto/web-shop.md", "sh"): "tests/project/docs/test_server_guides.py",

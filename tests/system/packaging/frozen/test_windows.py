@@ -11,6 +11,7 @@ import pytest
 
 from tests.support.processes.children import ROOT, PythonProcess
 from tests.support.processes.virtual_screen import require_gui, virtual_screen
+from tests.support.processes.wine import WINE, run_in_wine, to_wine_path
 from tests.system.gui.example_scenario import buy_license_and_borrow_seat, run_shop_and_server
 from tests.system.gui.programs import EXAMPLES, DialogDriver
 
@@ -20,7 +21,6 @@ pytestmark = [
     pytest.mark.skipif(not os.environ.get("TEST_WINE"), reason="make test-dialogs-windows"),
 ]
 
-WINE = ROOT / "tools/wine.sh"
 # Like Explorer, `start` gives the application no standard streams. This relays the test's streams
 # to the application's socket.
 RELAY_PROGRAM = """
@@ -43,25 +43,6 @@ except ConnectionResetError:
 sys.exit(program.wait())
 """
 PRINT_CLIPBOARD_PROGRAM = "import tkinter; print(tkinter.Tk().clipboard_get())"
-
-
-def to_wine_path(path):
-    """Convert a Linux path to a Windows one. Wine maps the root directory to drive Z."""
-    return "Z:" + str(path).replace("/", "\\")
-
-
-def run_in_wine(*arguments, environment=None):
-    """Run a command through tools/wine.sh, assert that it succeeds, and return its output."""
-    result = subprocess.run(
-        [WINE, *arguments],
-        env=os.environ | (environment or {}),
-        capture_output=True,
-        text=True,
-        timeout=1500,
-        check=False,
-    )
-    assert result.returncode == 0, result.stdout + result.stderr
-    return result.stdout
 
 
 @pytest.fixture(scope="module", params=EXAMPLES)
