@@ -63,6 +63,7 @@ def replace_file(
     *,
     options: WriteOptions = DEFAULTS,
     scratch: str | None = None,
+    may_overwrite: bool = True,
     before_swap: Callable[[], None] | None = None,
     swap: Callable[[str, str], None] | None = None,
     wait: Callable[[float], None] = sleep,
@@ -76,6 +77,8 @@ def replace_file(
         content: The new content.
         options: Which metadata to preserve.
         scratch: The name of the temporary file. A leftover file with that name is overwritten.
+        may_overwrite: Whether to overwrite a file that another program creates at ``path`` after a
+            failed rename has deleted the original. ``before_swap`` is not called at that stage.
         before_swap: Called before each attempt. If it raises, the file is left unchanged.
         swap: Called as ``swap(scratch, target)`` instead of the default system call.
         wait: Sleeps for the given number of seconds.
@@ -100,7 +103,13 @@ def replace_file(
                 lambda name, _: os.utime(name, ns=times), temp_path, temp_path
             )
         warnings += _swap_with_retries(
-            temp_path, target, content, before_swap, swap=swap, wait=wait
+            temp_path,
+            target,
+            content,
+            before_swap,
+            may_overwrite=may_overwrite,
+            swap=swap,
+            wait=wait,
         )
     except FileNotFoundError:
         raise  # Somebody else has deleted the file, so no copy is wanted.
@@ -146,6 +155,7 @@ def _swap_with_retries(
     content: bytes,
     before_swap: Callable[[], None] | None,
     *,
+    may_overwrite: bool,
     swap: Callable[[str, str], None] | None,
     wait: Callable[[float], None],
 ) -> list[str]:
@@ -162,7 +172,6 @@ def _swap_with_retries(
             warnings.extend(_call_despite_acl(swap_files, temp_path, target))
         except OSError as error:
             if _has_removed_target(error, temp_path, target):
-                may_overwrite = before_swap is None
                 return _recreate_target(
                     temp_path, target, swap_files, wait, may_overwrite=may_overwrite
                 )

@@ -246,6 +246,7 @@ def _update_target(
             content,
             options=options,
             scratch=get_temp_file_name(change, run_id),
+            may_overwrite=False,
             before_swap=check_can_commit,
         )
     # Without a new digest, this change undoes the creation of the file.

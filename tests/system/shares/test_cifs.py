@@ -153,7 +153,7 @@ def test_briefly_open_file_is_replaced(share, reader):
 
     with share.path(reader).open() as file:
         path = str(share.path("admin"))
-        replace_file(path, NEW.encode(), before_swap=lambda: None, wait=close_and_wait)
+        replace_file(path, NEW.encode(), may_overwrite=False, wait=close_and_wait)
     assert share.read_files() == {"palclient.ini": NEW}
 
 

@@ -2,6 +2,7 @@
 
 import errno
 import os
+from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -95,7 +96,7 @@ def test_outage_while_copying_acl_leaves_file_unchanged(mount, ini):
 
 def test_briefly_open_file_is_replaced(mount, ini):
     mount.open_paths.add(ini)
-    replace_file(str(ini), NEW, before_swap=ini.stat, wait=lambda _: mount.open_paths.clear())
+    replace_file(str(ini), NEW, may_overwrite=False, wait=lambda _: mount.open_paths.clear())
     assert list(ini.parent.iterdir()) == [ini]
     assert ini.read_bytes() == NEW
 
@@ -113,14 +114,29 @@ def test_file_that_stays_open_leaves_copy_and_instructions(mount, ini, name):
     assert sum(delays) == pytest.approx(2.5)
 
 
-def test_file_that_its_program_recreates_is_not_overwritten(mount, ini):
-    def close_and_save(_):
+@pytest.fixture
+def close_and_save(mount, ini):
+    """Open the file. Return a ``wait`` function during which its program closes and saves it."""
+
+    def wait(_):
         mount.open_paths.clear()
         ini.write_bytes(b"saved")
 
     mount.open_paths.add(ini)
-    with pytest.raises(TargetRemovedError):
-        replace_file(str(ini), NEW, before_swap=ini.stat, wait=close_and_save)
+    return wait
+
+
+def test_file_that_its_program_recreates_is_overwritten_by_default(ini, close_and_save):
+    replace_file(str(ini), NEW, wait=close_and_save)
+    assert list_contents(ini.parent) == [NEW]
+
+
+def test_redirect_does_not_overwrite_file_that_its_program_recreates(
+    ini, close_and_save, monkeypatch
+):
+    replace_without_delay = partial(replace_file, wait=close_and_save)
+    monkeypatch.setattr("palclient.redirect.apply.replace_file", replace_without_delay)
+    plan_redirect(ini, port=2).apply()
     assert list_contents(ini.parent) == [b"saved", NEW]
 
 
