@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 from types import FrameType
+from typing import Any
 
 from palclient.errors import ConfigError
 from palclient.platforms.state_override import find_fixture_state_root
@@ -34,7 +35,7 @@ def find_application_directory() -> str | None:
     compiled = getattr(main, "__compiled__", None)
     if compiled is not None and (compiled.onefile or not compiled.standalone):
         # In these Nuitka builds, sys.executable is a temporary copy or the system's Python.
-        return os.path.realpath(str(compiled.containing_dir))
+        return _find_nuitka_directory(main, compiled)
     if is_frozen():
         return os.path.dirname(os.path.realpath(sys.executable))
     file = getattr(main, "__file__", None) or _find_finished_script(main)
@@ -48,6 +49,24 @@ def find_application_directory() -> str | None:
     directory: str = os.path.dirname(script_path)
     # For a script inside a zipapp, use the directory that contains the archive.
     return os.path.dirname(directory) if os.path.isfile(directory) else directory
+
+
+def _find_nuitka_directory(main: object, compiled: Any) -> str:
+    """Return the directory of a Nuitka executable, also in a worker that a onefile has spawned.
+
+    Such a worker is started from the unpacked copy, which Nuitka then reports as its directory.
+    ``multiprocessing`` passes on the parent's ``sys.argv``, which names the real executable.
+    """
+    directory = os.path.realpath(str(compiled.containing_dir))
+    file = getattr(main, "__file__", None)
+    is_unpacked_copy = compiled.onefile and file and directory == _resolve_parent(file)
+    if is_unpacked_copy and sys.argv and os.path.isabs(sys.argv[0]):
+        return _resolve_parent(sys.argv[0])
+    return directory
+
+
+def _resolve_parent(path: str) -> str:
+    return os.path.realpath(os.path.dirname(path))
 
 
 def _find_finished_script(main: object) -> str | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _thread
 import os
 import signal
 import sys
@@ -10,7 +11,7 @@ from contextlib import suppress
 from types import FrameType
 from typing import TYPE_CHECKING
 
-from palclient.platforms.locks import start_thread
+from palclient.platforms.locks import get_unpatched, start_thread
 
 if TYPE_CHECKING:
     from dis import Instruction
@@ -35,7 +36,11 @@ _woken_interpreters: set[object] = set()
 
 def get_main_frame() -> FrameType | None:
     """Return the innermost Python frame of the main thread."""
-    return sys._current_frames().get(threading.main_thread().ident or 0)  # noqa: SLF001 - documented
+    thread_id = threading.main_thread().ident or 0
+    if thread_id == get_unpatched(_thread, "get_ident")():
+        # Return the caller's frame: Nuitka clears `f_back` once a compiled function has returned.
+        return sys._getframe(1)  # noqa: SLF001 - documented
+    return sys._current_frames().get(thread_id)  # noqa: SLF001 - documented
 
 
 def has_native_toolkit() -> bool:

@@ -374,6 +374,31 @@ def test_application_directory_is_found_in_each_nuitka_mode(
     assert is_frozen() == (mode != "accelerated")
 
 
+@pytest.mark.parametrize(
+    "is_onefile, containing_dir, is_argv_absolute, expected",
+    [
+        (True, "unpacked", True, "named"),
+        (True, "unpacked", False, "unpacked"),
+        (True, "programs", True, "programs"),
+        (False, "unpacked", True, "unpacked"),
+    ],
+    ids=["spawned worker", "relative argv", "parent", "accelerated"],
+)
+def test_only_worker_of_nuitka_onefile_uses_directory_in_argv(
+    is_onefile, containing_dir, is_argv_absolute, expected, *, monkeypatch, tmp_path
+):
+    compiled = SimpleNamespace(
+        standalone=is_onefile, onefile=is_onefile, containing_dir=str(tmp_path / containing_dir)
+    )
+    main = sys.modules["__main__"]
+    monkeypatch.setattr(main, "__compiled__", compiled, raising=False)
+    monkeypatch.setattr(main, "__file__", str(tmp_path / "unpacked/program.py"), raising=False)
+    command = Path(tmp_path if is_argv_absolute else "", "named/program")
+    monkeypatch.setattr(sys, "argv", [str(command)])
+
+    assert get_environment().application_directory() == str(tmp_path.resolve() / expected)
+
+
 def test_registry_is_empty_on_linux(monkeypatch) -> None:
     monkeypatch.setattr("palclient.platforms.registry.sys", SimpleNamespace(platform="linux"))
     assert get_environment().registry() == ()
