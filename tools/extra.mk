@@ -6,7 +6,7 @@
 .PHONY: test-dialogs-windows test-desktop test-frozen test-restart test-proxies test-windows
 .PHONY: test-windows-system test-refusals test-powershell test-hosts linkcheck release-check
 .PHONY: test-clusters host-tools test-partial-failures test-handovers test-archive venv-engines
-.PHONY: test-plugins test-shares test-installers
+.PHONY: test-plugins test-shares test-installers test-nuitka
 
 define HELP_ALL
 
@@ -25,6 +25,7 @@ Specialized tests; each target installs the tools that it needs
   test-desktop          the dialogs and the GUI examples
   test-plugins          the example plugins in LibreOffice Calc and QGIS (Debian, root; 6 min)
   test-frozen           frozen applications (PyInstaller, cx_Freeze)
+  test-nuitka           an application and palclient compiled by Nuitka (Linux; 11 min)
   test-clusters         process pools, Dask, Ray, gunicorn and Celery (5 min), and Slurm
                         if it is installed (Debian: apt install slurm-wlm munge)
   test-bundle           the server bundle for Linux
@@ -218,6 +219,8 @@ lock: $(READY) $(UV)
 	    -o requirements/demo.txt
 	$(RESOLVE) $(UPGRADE) --constraints requirements/dev.txt --extra server --extra cli --extra tls \
 	    pyproject.toml requirements/bundle.in -o requirements/bundle.txt
+	$(RESOLVE) $(UPGRADE) --constraints requirements/dev.txt --extra signing pyproject.toml \
+	    requirements/nuitka.in -o requirements/nuitka.txt
 	$(subst --universal,--python-platform x86_64-pc-windows-msvc,$(RESOLVE)) $(UPGRADE) \
 	    --all-extras pyproject.toml requirements/wine.in -o requirements/wine.txt
 	$(subst --universal,--python-platform x86_64-pc-windows-msvc,$(RESOLVE)) $(UPGRADE) \
@@ -291,8 +294,18 @@ test-desktop: test-gui
 test-frozen: desktop-tools
 	$(DESKTOP)/bin/python -m pytest tests/system/packaging/frozen
 
+# A separate environment keeps the development tools out of the executable. Needs Linux, a C compiler
+# and patchelf, and is faster the second time with ccache. Option: NUITKA_FLAGS=--jobs=1
+NUITKA := $(VENV)-nuitka
+
+test-nuitka: $(READY)
+	@command -v patchelf >/dev/null || test "$$(id -u)" != 0 || ! command -v apt-get >/dev/null || \
+	    { apt-get update -qq && apt-get install -qq -y --no-install-recommends patchelf; }
+	@$(MAKE) -s --no-print-directory VENV=$(NUITKA) REQUIREMENTS=requirements/nuitka.txt venv
+	NUITKA_PYTHON="$(abspath $(NUITKA))/bin/python" $(BIN)/python -m pytest tests/system/packaging/nuitka
+
 PLUGIN_HOSTS := libreoffice-calc libreoffice-dev python3-uno qgis python3-qgis \
-    python3-cryptography xvfb openbox fonts-dejavu-core
+    python3-cryptography python3-httpx xvfb openbox fonts-dejavu-core
 
 # The wheels are collected first, because the tests cannot reach the network.
 # PALCLIENT_REWRITE=1 also updates the screenshot in docs/howto.
