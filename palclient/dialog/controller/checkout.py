@@ -9,6 +9,7 @@ from palclient import logs
 from palclient.client.lease import Lease
 from palclient.client.sources.local.license import read_today
 from palclient.config import ServerOverride
+from palclient.core.waiting_events import get_message_key
 from palclient.dialog.controller.background import (
     NEVER,
     BackgroundActionRunner,
@@ -18,6 +19,7 @@ from palclient.dialog.controller.background import (
 from palclient.dialog.controller.lease_observer import LeaseObserver
 from palclient.dialog.controller.navigation import PageNavigator
 from palclient.dialog.controller.server_form import ServerFormController
+from palclient.dialog.controller.wait_cause import WaitCauseFilter
 from palclient.dialog.local_terms import InstallResult
 from palclient.dialog.pages.model import PageKind
 from palclient.dialog.services.lease_snapshot import requires_access_key
@@ -51,6 +53,7 @@ class CheckoutController:
     Attributes:
         error: Why the last attempt failed.
         queue_position: The user's position in the queue.
+        wait_cause: Why the user is still in the queue.
         holders: Who holds the seats when the pool is full.
         may_remind: False if reminders are turned off, or the user has just entered a license.
     """
@@ -81,6 +84,7 @@ class CheckoutController:
         self._logged_causes: set[Hashable] = set()
         self.error: PalError | None = None
         self.queue_position: Waiting | None = None
+        self.wait_cause = WaitCauseFilter()
         self.holders: tuple[SeatHolder, ...] = ()  # The users who occupy the seats.
         self.may_remind = product.remind_days > 0
 
@@ -100,6 +104,11 @@ class CheckoutController:
             )
         if self._seat_service.queue_positions:
             self.queue_position = self._seat_service.queue_positions.pop()
+            self.wait_cause.update(
+                get_message_key(self.queue_position),
+                is_anyone_ahead=self.queue_position.position > 1,
+                now=now,
+            )
             if self.queue_position.reason:
                 self._log_new_cause(self.queue_position.reason, self.queue_position.detail)
 
@@ -293,6 +302,8 @@ class CheckoutController:
         self._unconfirmed_install = None
         if isinstance(error, SeatsTaken):
             self._observer.on_pool_full()
+            message_key = error._message_key  # noqa: SLF001 - the same package
+            self.wait_cause.update(message_key, is_anyone_ahead=False, now=monotonic())
         lease = self._observer.lease
         if lease is not None and lease.valid and not requires_access_key(error):
             self._report_failed_switch(error)

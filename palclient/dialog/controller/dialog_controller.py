@@ -12,7 +12,6 @@ from functools import partial
 from typing import Any, Self
 
 from palclient.client.lease import Lease
-from palclient.core.waiting_events import get_message_key
 from palclient.dialog.controller.background import BackgroundActionRunner, BackgroundCallManager
 from palclient.dialog.controller.borrowing import BorrowController
 from palclient.dialog.controller.checkout import CheckoutController
@@ -359,7 +358,6 @@ class DialogController:
         servers = self._observer.machine_info.servers
         if self._server_form.entered_servers:
             servers = str(self._server_form.entered_servers.servername)
-        waiting = self._checkout.queue_position
         return PageRenderState(
             state=PageKind.HELP if navigator.shows_help else navigator.state,
             product=self.product,
@@ -368,8 +366,8 @@ class DialogController:
             servers=servers,
             suggested_servers=self._server_form.draft,
             error=self._checkout.error,
-            queue_position=waiting,
-            wait_message_key=get_message_key(waiting) if waiting else "",
+            queue_position=self._checkout.queue_position,
+            wait_message_key=self._checkout.wait_cause.message_key,
             holders=self._checkout.holders,
             lease_snapshot=self._observer.lease_snapshot,
             site_has_feature=self._observer.site_has_feature,
