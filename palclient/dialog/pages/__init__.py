@@ -7,4 +7,5 @@
     builder.py         page selection, and the license entry, purchase and help pages
     checkout_pages.py  the pages shown before the application has a license
     lease_pages.py     the pages that describe an existing lease
+    announcements.py   what a screen reader says when the page changes
 """

@@ -37,14 +37,14 @@ class ColorPalette(Value):
     @property
     def focus_ring(self) -> str:
         """The color of the ring around the focused button."""
-        return blend_colors(self.panel, self.accent, 0.55)
+        return blend_colors(self.panel, self.accent, 0.68)
 
 
 LIGHT = ColorPalette(
     surface="#ffffff",
     panel="#f4f5f7",
     divider="#e2e4e9",
-    border="#bfc4cc",
+    border="#868d98",
     text="#1b1f24",
     muted="#59616c",
     accent="#0b5fc4",
@@ -56,7 +56,7 @@ DARK = ColorPalette(
     surface="#2b2d31",
     panel="#222327",
     divider="#3d4046",
-    border="#5c6169",
+    border="#787e88",
     text="#f2f3f5",
     muted="#b0b6bf",
     accent="#78b8ff",

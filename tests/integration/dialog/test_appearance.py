@@ -9,6 +9,12 @@ from tests.support.processes.children import wait_until
 pytestmark = [pytest.mark.real, pytest.mark.usefixtures("dialog_environ")]
 
 
+def compute_contrast(*colors):
+    """Return the contrast ratio of two colors, as defined by WCAG."""
+    darker, lighter = sorted(map(compute_luminance, colors))
+    return (lighter + 0.05) / (darker + 0.05)
+
+
 @pytest.mark.parametrize(
     "content, reason",
     [(None, "No such file"), (b"GIF89a", "not a PNG"), (PNG_SIGNATURE, "damaged")],
@@ -30,6 +36,12 @@ def test_text_colors_meet_wcag_contrast_ratio(background, colors):
         (text_color, fill) for text_color in text_colors for fill in (colors.surface, colors.panel)
     ]
     for pair in (*pairs, (colors.text, colors.warning), (colors.on_accent, colors.accent)):
-        darker, lighter = sorted(map(compute_luminance, pair))
-        # WCAG's formula for the contrast ratio, and its minimum for normal text (level AA).
-        assert (lighter + 0.05) / (darker + 0.05) >= 4.5, pair
+        # WCAG's minimum for normal text (level AA).
+        assert compute_contrast(*pair) >= 4.5, pair
+
+
+@pytest.mark.parametrize("colors", [LIGHT, DARK], ids=["light", "dark"])
+def test_borders_and_focus_ring_meet_wcag_contrast_ratio(colors):
+    for line_color in (colors.border, colors.focus_ring):
+        for background in (colors.surface, colors.panel):
+            assert compute_contrast(line_color, background) >= 3

@@ -24,12 +24,13 @@ def require_gui(module, *programs):
 
 
 @contextmanager
-def virtual_screen(scale=1):
+def virtual_screen(scale=1, size=(1280, 1024)):
     """Run Xvfb without a window manager, and yield the environment variables that select it."""
     require_gui(None, "Xvfb")
     reader, writer = os.pipe()
     command = ["Xvfb", "-displayfd", str(writer), "-nolisten", "tcp", "-noreset"]
-    command += ["-dpi", str(96 * scale), "-screen", "0", f"{1280 * scale}x{1024 * scale}x24"]
+    width, height = size
+    command += ["-dpi", str(96 * scale), "-screen", "0", f"{width * scale}x{height * scale}x24"]
     # Disable auto-repeat, which would trigger if the machine stalled during a key press.
     command.append("-r")
     xvfb = subprocess.Popen(command, pass_fds=[writer], stderr=subprocess.DEVNULL)
@@ -43,10 +44,10 @@ def virtual_screen(scale=1):
 
 
 @contextmanager
-def screen_with_window_manager(directory):
+def screen_with_window_manager(directory, size=(1280, 1024)):
     """Run Xvfb with Openbox, and yield the environment variables that select the display."""
     require_gui(None, "openbox")
-    with virtual_screen() as environment:
+    with virtual_screen(size=size) as environment:
         xdg_environment = dict.fromkeys(("XDG_CONFIG_HOME", "XDG_CACHE_HOME"), str(directory))
         manager = subprocess.Popen(
             [

@@ -8,7 +8,7 @@ from palclient.dialog.views.colors import ColorPalette, blend_colors
 def build_style_sheet(colors: ColorPalette, line_height: int) -> str:
     """Build the dialog's style sheet, with sizes relative to the line height in pixels."""
     sheet = f"""
-        #body {{ background: {colors.surface}; }}
+        #body, QScrollArea {{ background: {colors.surface}; border: none; }}
         #footer {{ background: {colors.panel}; border-top: 1px solid {colors.divider}; }}
         #part, QLabel {{ background: transparent; color: {colors.text}; }}
         #muted {{ color: {colors.muted}; }}

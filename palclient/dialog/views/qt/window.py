@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import textwrap
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -12,11 +13,17 @@ from typing import Any
 from palclient.dialog.pages.model import ButtonAction, Page
 from palclient.dialog.views.colors import choose_palette
 from palclient.dialog.views.icons import draw_arrow, draw_icon, load_logo
+from palclient.dialog.views.qt.announcer import PageAnnouncer
+from palclient.dialog.views.qt.placement import WindowPlacement
 from palclient.dialog.views.qt.stacking import WindowStackingGuard
 from palclient.dialog.views.qt.style import build_style_sheet
+from palclient.dialog.views.screen_fit import MAX_VISIBLE_ROWS, shorten_table
 
 WIDTH_CHARS = 54
-MAX_VISIBLE_ROWS = 5
+# The longest unbreakable value that the window widens for. It allows for an email address.
+MAX_VALUE_CHARS = 40
+# The line length of buttons and row labels if the screen is too narrow for them.
+WRAPPED_LABEL_CHARS = 16
 
 
 class QtWindow:
@@ -30,18 +37,23 @@ class QtWindow:
         self._pressed = pressed
         self._page: Page | None = None
         self._buttons: dict[ButtonAction, Any] = {}
-        self._row_labels: list[Any] = []
+        self._rows: list[tuple[Any, Any]] = []  # The label and the value of each row.
+        self._last_focus_widget: Any = None
         self.dialog = widgets.QDialog(parent)
         self.stacking = WindowStackingGuard(self._qt, widgets.QApplication, self.dialog)
         self._configure_dialog()
         # The application's style sheet only affects the font and palette after polishing.
         self.dialog.ensurePolished()
         metrics = self.dialog.fontMetrics()
-        self._content_width = metrics.horizontalAdvance("0") * WIDTH_CHARS
+        self._char_width = metrics.horizontalAdvance("0")
+        self._content_width = self._char_width * WIDTH_CHARS
         self._line_height = metrics.height() * 8 // 7
+        self._row_height = self._line_height * 3 // 2
         self._colors = choose_palette(self.dialog.palette().window().color().name())
         self._logo = self._gui.QPixmap()
         self._create_layout()
+        self._placement = WindowPlacement(self._gui, self.dialog)
+        self._announcer = PageAnnouncer(core, self._gui, self.dialog, self._table)
 
     def _configure_dialog(self) -> None:
         """Set the dialog's window flags, and connect its close button and the Escape key."""
@@ -59,7 +71,12 @@ class QtWindow:
     def _create_layout(self) -> None:
         """Create the body and the button bar below it, and apply the style sheet."""
         line_height = self._line_height
-        body = self._create_body()
+        self._body = self._create_body()
+        self._scroll_area = self._widgets.QScrollArea()
+        self._scroll_area.setFrameShape(self._widgets.QFrame.Shape.NoFrame)
+        self._scroll_area.setFocusPolicy(self._qt.FocusPolicy.NoFocus)
+        self._scroll_area.setHorizontalScrollBarPolicy(self._qt.ScrollBarPolicy.ScrollBarAlwaysOff)
+        self._scroll_area.setWidget(self._body)
         margins = (line_height, line_height * 7 // 8, line_height * 2, line_height * 7 // 8)
         self._footer = self._create_frame("QHBoxLayout", "footer", margins)
         self._footer.layout().addStretch()
@@ -68,16 +85,22 @@ class QtWindow:
         layout.setSizeConstraint(self._widgets.QLayout.SizeConstraint.SetFixedSize)
         layout.setContentsMargins(0, 0, 0, 0)
         layout.setSpacing(0)
-        for frame in (body, self._footer):
+        for frame in (self._scroll_area, self._footer):
             # If the dialog itself had the style sheet, the file chooser would inherit it.
             frame.setStyleSheet(build_style_sheet(self._colors, line_height))
             layout.addWidget(frame)
+        # The focused widget carries the announcements, which the dialog itself must not.
+        self.dialog.setFocusProxy(self._body)
 
     def _create_body(self) -> Any:
         """Create the main area, with the icon on the left and the content on the right."""
         line_height = self._line_height
         margin = line_height * 3 // 2
-        body = self._create_frame("QHBoxLayout", "body", (margin, margin, margin, margin))
+        # Orca would read all the labels in a QFrame whenever it gets the focus.
+        body = self._widgets.QWidget()
+        body.setObjectName("body")
+        body.setFocusPolicy(self._qt.FocusPolicy.ClickFocus)
+        self._widgets.QHBoxLayout(body).setContentsMargins(margin, margin, margin, margin)
         body.layout().setSpacing(line_height * 3 // 4)
         self._icon = self._create_label(wraps=False)
         self._icon.setFixedSize(line_height * 31 // 8, line_height * 35 // 8)
@@ -155,14 +178,13 @@ class QtWindow:
                 margins = (small_margin, top_margin, small_margin, 0)
                 self._containers[section] = self._create_frame("QVBoxLayout", margins=margins)
                 self._containers[section].layout().addWidget(section)
-                section.setFixedWidth(self._content_width)
             layout.addWidget(self._containers[section])
         layout.addStretch()
 
     def _create_form(self) -> None:
         """Create the input field: a label above a text box and a drop-down list in one cell."""
         line_height = self._line_height
-        self._field_label = self._create_label("muted", wraps=False)
+        self._field_label = self._create_label("muted")
         self._line_edit = self._widgets.QLineEdit()
         self._combobox = self._widgets.QComboBox()
         # Style sheets can only load images from files, so show the drop-down arrow in a label.
@@ -177,7 +199,7 @@ class QtWindow:
         grid = self._form.layout()
         grid.setSpacing(line_height // 3)
         grid.setColumnStretch(0, 1)
-        grid.addWidget(self._field_label, 0, 0)
+        grid.addWidget(self._field_label, 0, 0, 1, 2)
         grid.addWidget(self._line_edit, 1, 0, 1, 2)
         grid.addWidget(self._combobox, 1, 0)
 
@@ -257,6 +279,13 @@ class QtWindow:
         """Display ``page``, rebuilding only the widgets that differ from the previous page."""
         previous = self._page
         self._page = page
+        focused_action = self._get_focused_action()
+        has_new_buttons = previous is None or not page.has_same_buttons(previous)
+        stays_in_text_field = page.has_text_field and self.dialog.focusWidget() is self._line_edit
+        if has_new_buttons and not stays_in_text_field:
+            # Qt passes the focus on from each widget that disappears, and a screen reader would
+            # read all those that it visits.
+            self._body.setFocus()
         if previous is None or previous.icon != page.icon:
             self._update_icon(page.icon)
         self._update_sections(page)
@@ -267,10 +296,95 @@ class QtWindow:
         is_new_input = previous is None or previous.input_revision != page.input_revision
         if previous is None or is_new_input or previous.field != page.field:
             self._update_field(page, previous, is_new_input=is_new_input)
-        if previous is None or not page.has_same_buttons(previous):
-            self._update_buttons(page, previous)
+        if has_new_buttons:
+            self._update_buttons(page, previous, focused_action)
+        self._fit_to_screen(page)
         if not self.dialog.isVisible():
             self._show(page)
+        self._placement.keep_on_screen()
+        if is_new_input:
+            self._scroll_area.verticalScrollBar().setValue(0)
+        if page.problem:
+            self._scroll_area.ensureWidgetVisible(self._error, 0, 0)
+        self._announcer.on_page_changed(page)
+
+    def scroll_to_new_focus(self) -> None:
+        """Scroll to the focused widget if the focus has moved. Call this regularly."""
+        widget = self.dialog.focusWidget()
+        if widget is not self._last_focus_widget and widget not in (None, self._body):
+            self._scroll_area.ensureWidgetVisible(widget, 0, 0)
+        self._last_focus_widget = widget
+
+    def _fit_to_screen(self, page: Page) -> None:
+        """Size the window for its page, as far as the screen allows.
+
+        If it is too wide, wrap the buttons and row labels. If it is too high, shorten the table,
+        and then let the body scroll.
+        """
+        max_width, max_height = self._placement.measure_max_size()
+        width = self._measure_width()
+        if width > max_width:
+            self._wrap_labels()
+            width = self._measure_width()
+        if width > max_width:
+            self._narrow_values(width - max_width)
+            width = max_width
+        max_body_height = max_height - self._footer.sizeHint().height()
+        row_count = min(len(page.holders), MAX_VISIBLE_ROWS)
+        body_height = self._measure_body_height(width, row_count)
+        if body_height > max_body_height:
+            row_count = shorten_table(row_count, self._row_height, body_height - max_body_height)
+            body_height = self._measure_body_height(width, row_count)
+        self._body.setFixedSize(width, body_height)
+        self._scroll_area.setFixedSize(width, min(body_height, max_body_height))
+        self._footer.setFixedWidth(width)
+        self.dialog.layout().activate()
+
+    def _measure_width(self) -> int:
+        """Return the window width at which the buttons, links and values are not cut off."""
+        # The style sheet lets a link shrink to nothing.
+        link_widths = [
+            button.sizeHint().width()
+            for button in self._buttons.values()
+            if button.parentWidget() is self._contacts
+        ]
+        self._contacts.layout().setColumnMinimumWidth(2, max(link_widths, default=0))
+        self._update_layouts()
+        row_widths = (frame.minimumSizeHint().width() for frame in (self._details, self._contacts))
+        content_width = max(self._content_width, *row_widths)
+        # Unlike the other sections, the links are not indented.
+        indents = self._line_height // 2 * 2
+        column_width = max(content_width + indents, self._links.sizeHint().width())
+        layout = self._body.layout()
+        margins = layout.contentsMargins()
+        other_width = margins.left() + self._icon.width() + layout.spacing() + margins.right()
+        return int(max(column_width + other_width, self._footer.sizeHint().width()))
+
+    def _measure_body_height(self, width: int, row_count: int) -> int:
+        """Make the table show ``row_count`` rows, and return the body's height at ``width``."""
+        header_height = self._row_height + self._line_height
+        self._table.setFixedHeight(header_height + self._row_height * row_count)
+        self._update_layouts()
+        return int(self._body.heightForWidth(width))
+
+    def _update_layouts(self) -> None:
+        """Update the size hints from the inside out. Qt would need several rounds of events."""
+        inner_frames = (self._details, self._contacts, self._form)
+        for frame in (*inner_frames, *self._containers.values(), self._body, self._footer):
+            frame.layout().invalidate()
+            frame.layout().activate()
+
+    def _wrap_labels(self) -> None:
+        row_labels = (label for label, _ in self._rows)
+        for widget in (*row_labels, *self._buttons.values()):
+            widget.setText(textwrap.fill(widget.text(), WRAPPED_LABEL_CHARS))
+
+    def _narrow_values(self, excess_width: int) -> None:
+        """Cut off the longest values, which would otherwise overlap their links."""
+        values = [value for _, value in self._rows]
+        limit = max((value.minimumWidth() for value in values), default=0) - excess_width
+        for value in values:
+            value.setMinimumWidth(max(1, min(value.minimumWidth(), limit)))
 
     def _show(self, page: Page) -> None:
         self.dialog.show()
@@ -307,39 +421,54 @@ class QtWindow:
 
     def _update_rows(self, page: Page) -> None:
         """Rebuild the label-value rows for the license details and the contact box."""
-        while self._row_labels:
-            _delete_widget(self._row_labels.pop())
+        while self._rows:
+            for widget in self._rows.pop():
+                _delete_widget(widget)
         for frame, rows in ((self._details, page.facts), (self._contacts, page.contacts)):
             for index, row in enumerate(rows):
                 label = self._create_label("muted", wraps=False)
                 value = self._create_label()
-                label.setText(row.label)
+                # This also stops Orca from reading the label without its value.
+                label.setBuddy(value)
+                label.setText(_escape_mnemonics(row.label))
                 value.setText(row.value)
-                # Otherwise a long word, such as a URL, would overlap the row's link.
-                value.setMinimumWidth(1)
                 value.setTextInteractionFlags(self._qt.TextInteractionFlag.TextSelectableByMouse)
                 frame.layout().addWidget(label, index, 0)
                 frame.layout().addWidget(value, index, 1)
                 label.show()
                 value.show()
-                self._row_labels += [label, value]
+                value.setMinimumWidth(self._measure_value_width(value))
+                self._rows.append((label, value))
+
+    def _measure_value_width(self, value: Any) -> int:
+        """Return the width of the longest part of a label that cannot wrap, up to a limit."""
+        value.ensurePolished()
+        flag = self._qt.TextFlag.TextWordWrap
+        # In PyQt5, enum members are plain integers.
+        flag = getattr(flag, "value", flag)
+        bounds = value.fontMetrics().boundingRect(0, 0, 1, 1, flag, value.text())
+        return int(min(bounds.width() + self._char_width, self._char_width * MAX_VALUE_CHARS))
 
     def _update_field(self, page: Page, previous: Page | None, *, is_new_input: bool) -> None:
         """Show the page's text box or drop-down list, keeping the user's input where possible."""
         field = page.field
         if field is None:
             return
-        self._field_label.setText(field.label)
+        self._field_label.setText(_escape_mnemonics(field.label))
         self._line_edit.setVisible(not field.choices)
         self._combobox.setVisible(bool(field.choices))
         visible_widget = self._combobox if field.choices else self._line_edit
         visible_widget.setAccessibleName(field.label)
+        # On Linux, Qt ignores a drop-down list's accessible name.
+        self._field_label.setBuddy(visible_widget)
         selection = self._combobox.currentText()
         if is_new_input or selection not in field.choices:
             selection = field.text
         self._combobox.clear()
         self._combobox.addItems(list(field.choices))
         self._combobox.setCurrentText(selection)
+        if field.choices:
+            return  # Orca would read the text box although it is hidden.
         echo_modes = self._widgets.QLineEdit.EchoMode
         self._line_edit.setEchoMode(echo_modes.Password if field.is_secret else echo_modes.Normal)
         if page.should_reset_field(previous, self._line_edit.text()):
@@ -352,19 +481,22 @@ class QtWindow:
         scroll_position = scrollbar.value()
         self._table.clear()
         self._table.setHeaderLabels(list(page.columns))
+        self._table.setAccessibleName(", ".join(page.columns))
         for row in page.holders:
             self._widgets.QTreeWidgetItem(self._table, list(row))
-        row_height = self._line_height * 3 // 2
-        row_count = min(len(page.holders), MAX_VISIBLE_ROWS) + 1  # Including the header.
-        self._table.setFixedHeight(row_height * row_count + self._line_height)
         scrollbar.setValue(scroll_position)
 
-    def _update_buttons(self, page: Page, previous: Page | None) -> None:
-        """Replace the buttons, and restore or reset the keyboard focus."""
+    def _get_focused_action(self) -> ButtonAction | None:
+        """Return the action of the focused button, or None if no button has the focus."""
         focus_widget = self.dialog.focusWidget()
-        focused_action = next(
+        return next(
             (action for action, button in self._buttons.items() if button is focus_widget), None
         )
+
+    def _update_buttons(
+        self, page: Page, previous: Page | None, focused_action: ButtonAction | None
+    ) -> None:
+        """Replace the buttons, and restore or reset the keyboard focus."""
         for button in self._buttons.values():
             _delete_widget(button)
         self._buttons = {action: self._create_button(action, page) for action in page.buttons}
@@ -383,14 +515,15 @@ class QtWindow:
         padding = self._line_height
         total_width = sum(metrics.horizontalAdvance(link.label) + padding for link in page.offers)
         fits_on_one_line = total_width <= self._content_width + padding
-        alignment = self._qt.AlignmentFlag
+        # Without a vertical alignment, a one-line link would limit the height of a wrapped one.
+        left = self._qt.AlignmentFlag.AlignLeft | self._qt.AlignmentFlag.AlignVCenter
         for index, action in enumerate(page.offers):
             cell = (0, index) if fits_on_one_line else (index, 0)
-            self._links.layout().addWidget(self._buttons[action], *cell, alignment.AlignLeft)
+            self._links.layout().addWidget(self._buttons[action], *cell, left)
         for index, row in enumerate(page.contacts):
             if row.action is not None:
                 link = self._buttons[row.action]
-                self._contacts.layout().addWidget(link, index, 2, alignment.AlignRight)
+                self._contacts.layout().addWidget(link, index, 2, self._qt.AlignmentFlag.AlignRight)
         for action in reversed(page.footer_links):
             self._footer.layout().insertWidget(0, self._buttons[action])
         for action in page.dialog_buttons:
@@ -409,8 +542,7 @@ class QtWindow:
 
     def _create_button(self, action: ButtonAction, page: Page) -> Any:
         """Create a button or link that queues ``action`` when clicked."""
-        # A single "&" would mark a mnemonic.
-        button = self._widgets.QPushButton(action.label.replace("&", "&&"))
+        button = self._widgets.QPushButton(_escape_mnemonics(action.label))
         # On a page without a default button, Qt would otherwise bind Enter to the first one.
         button.setAutoDefault(page.enter is not None)
         is_beside_field = page.field is not None and action is page.field.action
@@ -424,7 +556,7 @@ class QtWindow:
         return button
 
     def _set_initial_focus(self, page: Page) -> None:
-        """Focus the page's text field, or else its default button, or else the window itself.
+        """Focus the page's text field, or else its default button, or else the window's body.
 
         The focus never falls back to Cancel, which a user who is still typing could press by
         accident.
@@ -433,7 +565,7 @@ class QtWindow:
         if page.has_text_field:
             self._line_edit.setFocus()
         elif default_action is None:
-            self.dialog.setFocus()
+            self._body.setFocus()
         else:
             self._buttons[default_action].setFocus()
 
@@ -444,6 +576,11 @@ class QtWindow:
     def _on_close_request(self) -> None:
         assert self._page is not None
         self._pressed.append(self._page.cancel)
+
+
+def _escape_mnemonics(text: str) -> str:
+    """Escape "&", which would define a shortcut in a button, or in a label with a buddy."""
+    return text.replace("&", "&&")
 
 
 def _delete_widget(widget: Any) -> None:

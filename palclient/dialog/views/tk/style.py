@@ -21,6 +21,7 @@ class DialogTheme:
     Attributes:
         label_font: The font of the application's ttk labels.
         line_height: The height of a line of text, in pixels.
+        row_height: The height of a table row, in pixels.
         hairline: The width of a thin line, in pixels.
         link_padding: The horizontal padding of a link, in pixels.
     """
@@ -36,6 +37,7 @@ class DialogTheme:
         heading_size = round(self.font.actual("size") * 1.4)
         self.heading_font = (self.font.actual("family"), heading_size, "bold")
         self.line_height = self.font.metrics("linespace")
+        self.row_height = self.line_height * 3 // 2
         self.hairline = max(1, round(self.line_height / 17))
         self.link_padding = self.line_height // 2
         background = self._style.lookup("TLabel", "background") or toplevel["background"]
@@ -174,7 +176,7 @@ class DialogTheme:
             ("Treeview.treearea", _FILL),
             foreground=self.colors.text,
             background=self.colors.surface,
-            rowheight=self.line_height * 3 // 2,  # Tk 8.6 does not scale rows with the font.
+            rowheight=self.row_height,  # Tk 8.6 does not scale rows with the font.
             padding=self.line_height // 3,
         )
         self._style.layout(f"{name}.Heading", [("padding", {"children": [("text", _FILL)]})])

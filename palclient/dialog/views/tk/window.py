@@ -14,11 +14,17 @@ from functools import partial
 from tkinter import filedialog, ttk
 
 from palclient.dialog.pages.model import ButtonAction, Page
+from palclient.dialog.views.screen_fit import (
+    MAX_VISIBLE_ROWS,
+    TITLE_BAR_HEIGHT,
+    compute_shift,
+    shorten_table,
+)
 from palclient.dialog.views.tk.stacking import WindowStackingGuard, is_unmanaged
 from palclient.dialog.views.tk.style import DialogTheme, HeaderIcon
+from palclient.dialog.views.tk.viewport import BodyViewport
 
 WIDTH_CHARS = 54
-MAX_VISIBLE_ROWS = 5
 # How often to check whether a splash screen covers the dialog.
 STACKING_INTERVAL_TICKS = 25
 
@@ -79,10 +85,9 @@ class TkWindow:
     def _create_body(self) -> None:
         """Create the main area, with the icon on the left and the content on the right."""
         line_height = self._theme.line_height
-        margin = line_height * 3 // 2
         self._toplevel.configure(background=self._theme.colors.surface)
-        body = self._create_frame(self._toplevel)
-        body.pack(fill="both", padx=margin, pady=margin)
+        self._viewport = BodyViewport(self._toplevel, self._theme)
+        body = self._viewport.body
         icon_label = self._create_label(body, wraps=False)
         icon_label.configure(image=self._icon.image)
         icon_label.grid(row=0, column=0, sticky="nw")
@@ -235,6 +240,7 @@ class TkWindow:
         """Display ``page``, rebuilding only the widgets that differ from the previous page."""
         previous = self._page
         self._page = page
+        previous_size = (self._toplevel.winfo_reqwidth(), self._toplevel.winfo_reqheight())
         if previous is None or previous.icon != page.icon:
             self._icon.draw(page.icon)
         self._update_sections(page)
@@ -247,8 +253,59 @@ class TkWindow:
             self._update_field(page, previous, is_new_input=is_new_input)
         if previous is None or not page.has_same_buttons(previous):
             self._update_buttons(page, previous)
+        self._fit_to_screen(page)
         if previous is None:
             self._show_centered()
+        else:
+            self._keep_on_screen(*previous_size)
+        if is_new_input:
+            self._viewport.scroll_to(0)
+        if page.problem:
+            self._viewport.reveal(self._error)
+
+    def _measure_screen(self) -> tuple[int, int]:
+        """Return the usable width and height of the screen. Tk only knows that of one monitor."""
+        # Tk does not report the taskbar, whose height follows the system's font size.
+        taskbar_height = 3 * self._theme.line_height if sys.platform == "win32" else 0
+        toplevel = self._toplevel
+        return toplevel.winfo_screenwidth(), toplevel.winfo_screenheight() - taskbar_height
+
+    def _fit_to_screen(self, page: Page) -> None:
+        """If the page is too high, shorten the table, and then let the body scroll."""
+        row_count = min(len(page.holders), MAX_VISIBLE_ROWS)
+        self._table.configure(height=row_count)
+        self._toplevel.update_idletasks()
+        _, screen_height = self._measure_screen()
+        footer_height = self._theme.hairline + self._footer.winfo_reqheight()
+        max_body_height = screen_height - TITLE_BAR_HEIGHT - footer_height
+        excess_height = self._viewport.body.winfo_reqheight() - max_body_height
+        row_count = shorten_table(row_count, self._theme.row_height, excess_height)
+        self._table.configure(height=row_count)
+        _set_visible(self._scrollbar, is_visible=len(page.holders) > row_count)
+        self._toplevel.update_idletasks()
+        self._viewport.resize(max_body_height)
+        self._toplevel.update_idletasks()
+
+    def _keep_on_screen(self, previous_width: int, previous_height: int) -> None:
+        """Move the window only if it has grown past the screen's edge. It may be parked there."""
+        toplevel = self._toplevel
+        screen_width, screen_height = self._measure_screen()
+        if not self._is_on_known_monitor(toplevel.winfo_rootx(), toplevel.winfo_rooty()):
+            return
+        width = toplevel.winfo_reqwidth()
+        height = toplevel.winfo_reqheight()
+        shift_left = 0
+        shift_up = 0
+        if width > previous_width:
+            shift_left = compute_shift(toplevel.winfo_rootx(), width, 0, screen_width)
+        if height > previous_height:
+            shift_up = compute_shift(toplevel.winfo_rooty(), height, 0, screen_height)
+        if shift_left or shift_up:
+            toplevel.geometry(f"+{toplevel.winfo_x() - shift_left}+{toplevel.winfo_y() - shift_up}")
+
+    def _is_on_known_monitor(self, x: int, y: int) -> bool:
+        screen_width, screen_height = self._measure_screen()
+        return x in range(screen_width) and y in range(screen_height)
 
     def _update_sections(self, page: Page) -> None:
         """Set the text of the labels, and hide the sections that are empty on this page."""
@@ -326,8 +383,6 @@ class TkWindow:
         for row in page.holders:
             # Call Tcl directly, because ``insert`` mangles backslashes in some Python versions.
             self._toplevel.tk.call(self._table, "insert", "", "end", "-values", row)
-        self._table.configure(height=min(len(page.holders), MAX_VISIBLE_ROWS))
-        _set_visible(self._scrollbar, is_visible=len(page.holders) > MAX_VISIBLE_ROWS)
         if page.holders:
             self._table.focus(self._table.get_children()[0])
         self._table.yview_moveto(scroll_position)
@@ -428,9 +483,14 @@ class TkWindow:
             width, height = toplevel.winfo_screenwidth(), toplevel.winfo_screenheight()
         left = x + (width - toplevel.winfo_reqwidth()) // 2
         top = y + (height - toplevel.winfo_reqheight()) // 3
-        # Stay on screen, but allow negative coordinates if the owner is on a second monitor.
-        left = max(left, min(x, 0))
-        top = max(top, min(y, 0))
+        if self._is_on_known_monitor(x + width // 2, y + height // 2):
+            screen_width, screen_height = self._measure_screen()
+            left = max(0, min(left, screen_width - toplevel.winfo_reqwidth()))
+            top = max(0, min(top, screen_height - TITLE_BAR_HEIGHT - toplevel.winfo_reqheight()))
+        else:
+            # Allow negative coordinates, because the owner is on a second monitor.
+            left = max(left, min(x, 0))
+            top = max(top, min(y, 0))
         toplevel.geometry(f"+{left}+{top}")
         if self._is_modal:
             toplevel.deiconify()
