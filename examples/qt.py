@@ -58,6 +58,7 @@ class Editor(QMainWindow):
         monitor.held.connect(self.show_state)
         monitor.lost.connect(self.show_state)
         self.text.installEventFilter(self)
+        lease.touch()  # Start the idle timer, in case nobody ever uses the window.
         return True
 
     def show_state(self) -> None:

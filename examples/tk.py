@@ -65,6 +65,7 @@ def main(servers: str = "", *keys: str) -> None:
     for activity in ("<Key>", "<Button>"):
         root.bind_all(activity, lambda _: lease.touch(), add=True)
     with lease:
+        lease.touch()  # Start the idle timer, in case nobody ever uses the window.
         poll_lease()
         root.mainloop()
 
