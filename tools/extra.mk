@@ -6,7 +6,7 @@
 .PHONY: test-dialogs-windows test-desktop test-frozen test-restart test-proxies test-windows
 .PHONY: test-windows-system test-refusals test-powershell test-hosts linkcheck release-check
 .PHONY: test-clusters host-tools test-partial-failures test-handovers test-archive venv-engines
-.PHONY: test-plugins test-shares test-installers test-nuitka
+.PHONY: test-plugins test-shares test-installers test-nuitka test-screen-reader
 
 define HELP_ALL
 
@@ -23,6 +23,7 @@ Specialized tests; each target installs the tools that it needs
   test-proxies          checkouts through tinyproxy, nginx and haproxy
   test-restart          running clients recover as well as restarted ones (Linux; 1 min)
   test-desktop          the dialogs and the GUI examples
+  test-screen-reader    what Orca says in the Qt dialog (Debian, root; 2 min)
   test-plugins          the example plugins in LibreOffice Calc and QGIS (Debian, root; 6 min)
   test-frozen           frozen applications (PyInstaller, cx_Freeze)
   test-nuitka           an application and palclient compiled by Nuitka (Linux; 11 min)
@@ -290,6 +291,18 @@ test-installers: $(READY)
 test-desktop: test-gui
 	$(DESKTOP)/bin/python -m pytest tests/project/examples tests/integration/runtime/test_event_loop_types.py
 	@$(DESKTOP)/bin/python -m benchmarks.window
+
+SCREEN_READER := orca at-spi2-core dbus-daemon procps
+
+# Orca refuses to start twice, so the tests run one at a time.
+test-screen-reader: desktop-tools
+	@test "$$(id -u)" = 0 && command -v apt-get >/dev/null || \
+	    { echo 'Run this target as root on Debian, for example in a virtual machine.' >&2; exit 1; }
+	@test "$$(dpkg -s $(SCREEN_READER) 2>/dev/null | grep -c 'ok installed$$')" = $(words $(SCREEN_READER)) || \
+	    { apt-get update -qq && DEBIAN_FRONTEND=noninteractive \
+	        apt-get install -qq -y --no-install-recommends $(SCREEN_READER); }
+	TEST_SCREEN_READER=1 REQUIRE_DESKTOP=1 sh tools/isolate_network.sh \
+	    $(DESKTOP)/bin/python -m pytest tests/system/screen_reader
 
 test-frozen: desktop-tools
 	$(DESKTOP)/bin/python -m pytest tests/system/packaging/frozen
