@@ -25,6 +25,7 @@ MAX_MISNAMED = 10  # the number of misnamed options files to report per vendor
 
 _NO_RULES_PREFIX = "No access rules are in effect: "
 _TEXT_SUFFIXES = frozenset({".opt", ".opts", ".options", ".txt", ".dat", ".cfg", ".conf", ".ini"})
+_PROGRAM_SUFFIXES = frozenset({".exe", ".bat", ".bin", ".sh"})
 
 
 def read_licenses(paths: Iterable[str | os.PathLike[str]]) -> list[LicenseFile]:
@@ -198,12 +199,12 @@ def list_options_files(licenses: Sequence[LicenseFile]) -> tuple[list[str], list
 
 def explain_ignored_options(
     licenses: Sequence[LicenseFile], options_path: str | None
-) -> Iterator[str]:
+) -> Iterator[tuple[str, str]]:
     """Yield a warning for each file that looks like a vendor's options file, but is not read.
 
     Examples are ``acme.opt.txt``, a broken link, a ``*.opt`` file that belongs to no vendor, and a
     file in the daemon's place on a VENDOR line. ``options_path`` is the options file in use, if
-    any. The warnings omit the directory.
+    any. Each warning is a cause, which omits the directory, and its advice if it needs its own.
     """
     explicit_paths, default_paths = list_options_files(licenses)
     known_paths = [*explicit_paths, *default_paths]
@@ -212,10 +213,11 @@ def explain_ignored_options(
     prefix = _NO_RULES_PREFIX if options_path is None else ""
     misplaced_paths = _list_misplaced_options(licenses, options_path)
     for name in dict.fromkeys(PureWindowsPath(path).name for path in misplaced_paths):
-        yield (
+        cause = (
             f"{prefix}{format_excerpt(name)} is not read, because it is in the daemon's place on"
-            " the VENDOR line. To use it, write OPTIONS= before its path."
+            " the VENDOR line."
         )
+        yield cause, "To use it, write OPTIONS= before its path. Otherwise, remove that path."
     known_paths += misplaced_paths  # Do not report them as misnamed too.
     existing_names = {Path(path).name for path in filter(os.path.exists, default_paths)}
     reported: set[Path] = set()
@@ -228,12 +230,12 @@ def explain_ignored_options(
             reason = f"the only options file is {Path(options_path).name}"
         with suppress(OSError):
             if expected.is_symlink():
-                yield f"{prefix}{expected.name} is a link to a file that does not exist."
+                yield f"{prefix}{expected.name} is a link to a file that does not exist.", ""
                 continue
             for path in _list_misnamed_options(expected, known_paths)[:MAX_MISNAMED]:
                 if path not in reported:
                     reported.add(path)
-                    yield f"{prefix}{format_excerpt(path.name)} is not read; {reason}."
+                    yield f"{prefix}{format_excerpt(path.name)} is not read; {reason}.", ""
 
 
 def _list_misplaced_options(licenses: Sequence[LicenseFile], options_path: str | None) -> list[str]:
@@ -256,13 +258,14 @@ def _is_unlike_daemon(path: Path, vendor_name: str) -> bool:
     The path may be meant for another machine or operating system, so its name is checked first.
     """
     portable_path = PureWindowsPath(path)  # This accepts both kinds of separator.
-    if portable_path.name.lower().removesuffix(".exe") == vendor_name.lower():
-        return False
-    if portable_path.suffix.lower() in _TEXT_SUFFIXES:
+    name = portable_path.name.lower()
+    suffix = portable_path.suffix.lower()
+    if suffix in _TEXT_SUFFIXES:
         return not _is_directory(path)
-    with suppress(OSError):
-        return path.is_file() and not os.access(path, os.X_OK)
-    return False
+    # The executable bit says nothing on Windows and on shares, and unpacking can clear it.
+    is_named_after_vendor = name.startswith(vendor_name.lower()) and not suffix[1:].isalpha()
+    is_daemon_name = is_named_after_vendor or name == "lmgrd" or suffix in _PROGRAM_SUFFIXES
+    return not is_daemon_name and os.path.isfile(path)  # noqa: PTH113 - Path.is_file can raise
 
 
 def _list_misnamed_options(expected: Path, known_paths: Sequence[str]) -> list[Path]:

@@ -162,7 +162,10 @@ def _read_options(
     try:
         if path := find_options_file(licenses):
             options_file = read_options_file(path)
-        warnings = [(text, "Correct that.") for text in explain_ignored_options(licenses, path)]
+        warnings = [
+            (cause, advice or "Correct that.")
+            for cause, advice in explain_ignored_options(licenses, path)
+        ]
     except ConfigError as error:
         # This is only a warning, because the file may exist on the server but not here.
         advice = "A server will not start without it. If the file is elsewhere, use --options FILE."

@@ -475,11 +475,12 @@ def _check_certificate_names(
 def _check_options(licenses: Sequence[LicenseFile], options: OptionsFile | None) -> Iterator[str]:
     """Warn if access rules are not applied because an options file is ignored, empty or garbled."""
     if options is None:
-        for cause in explain_ignored_options(licenses, None):
-            yield f"{cause} {_NO_RULES_ADVICE}"
+        for cause, advice in explain_ignored_options(licenses, None):
+            yield f"{cause} {advice or _NO_RULES_ADVICE}"
         return
-    for cause in explain_ignored_options(licenses, options.path):
-        yield f"{cause} Move any rules into the options file, and run `palserver reread`."
+    move_advice = "Move any rules into the options file, and run `palserver reread`."
+    for cause, advice in explain_ignored_options(licenses, options.path):
+        yield f"{cause} {advice or move_advice}"
     name = Path(options.path or "").name
     if not options.text.strip():
         yield f"No access rules are in effect: {name} is empty. {_NO_RULES_ADVICE}"

@@ -1,19 +1,16 @@
 """An options file in the daemon's place on a VENDOR line causes a warning, and is not used."""
 
-import os
-
 import pytest
 
 from palclient.licenses.site_files import explain_ignored_options, find_options_file, read_licenses
 
 RULES = "EXCLUDE CAM USER bob\n"
-posix_only = pytest.mark.skipif(os.name == "nt", reason="POSIX only: executable files")
 
 
 def list_warnings(directory, vendor_line):
     (directory / "site.lic").write_text(f"SERVER lic1 ANY 27000\n{vendor_line}\n")
     licenses = read_licenses([directory])
-    return list(explain_ignored_options(licenses, find_options_file(licenses)))
+    return list(map(" ".join, explain_ignored_options(licenses, find_options_file(licenses))))
 
 
 @pytest.mark.parametrize(
@@ -24,12 +21,14 @@ def list_warnings(directory, vendor_line):
         (r'VENDOR acme "C:\Program Files\Acme\LAB.OPT" 2080', "LAB.OPT"),
         (r"VENDOR acme ..\rules\options.dat", "options.dat"),
         ("VENDOR acme lab.opt", "lab.opt"),
-        pytest.param("VENDOR acme rules", "rules", marks=posix_only),
+        ("VENDOR acme rules", "rules"),
+        ("VENDOR acme acme.rules", "acme.rules"),
     ],
 )
 def test_options_file_in_daemons_place_causes_one_warning(tmp_path, vendor_line, name):
     if vendor_line.endswith(f" {name}"):
         (tmp_path / name).write_text(RULES)
+        (tmp_path / name).chmod(0o755)  # as on a share
     (warning,) = list_warnings(tmp_path, vendor_line)
     assert warning.startswith(f"No access rules are in effect: {name} is not read")
     assert "write OPTIONS=" in warning
@@ -49,10 +48,18 @@ def test_options_file_in_use_causes_no_warning(tmp_path, fields):
 
 @pytest.mark.parametrize(
     "path",
-    ["acme", "acme_v11", "daemons.dat", "/opt", "/opt/acme/v11.16", r'"C:\lm.opt\acme.exe"'],
+    [
+        "acme",
+        "acme_v11.16",
+        "run.exe",
+        "daemons.dat",
+        "/opt",
+        "/opt/acme/v11.16",
+        r'"C:\lm.opt\acme.exe"',
+    ],
 )
 def test_daemon_or_its_directory_causes_no_warning(tmp_path, path):
-    (tmp_path / "acme").touch(mode=0o644)  # Unpacking can clear a daemon's executable bit.
-    (tmp_path / "acme_v11").touch(mode=0o755)
+    for name in ("acme", "acme_v11.16", "run.exe"):
+        (tmp_path / name).touch(mode=0o644)  # Unpacking can clear a daemon's executable bit.
     (tmp_path / "daemons.dat").mkdir()
     assert list_warnings(tmp_path, f"VENDOR acme {path}") == []
