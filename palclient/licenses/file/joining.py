@@ -149,6 +149,8 @@ def _check_same_servers(
     main_settings = [replace(server, line=0) for server in main.servers]
     if file_machines != main_machines:
         message = f"This file is for other servers, not those on line {main_line}."
+        if _list_hostids(file) == _list_hostids(main) and _list_keys(file) != _list_keys(main):
+            message += " The host IDs are the same, but a KEY= is missing or different."
         log.error(position, message, OTHER_SERVERS)
     elif file_settings != main_settings:
         message = f"The SERVER lines differ from those on line {main_line}, which take precedence."
@@ -157,6 +159,14 @@ def _check_same_servers(
             " all files. Editing these does not affect the signatures."
         )
         log.warning(position, message, advice)
+
+
+def _list_hostids(file: LicenseFile) -> list[list[str]]:
+    return sorted(hostids for hostids, _ in map(_identify_machine, file.servers))
+
+
+def _list_keys(file: LicenseFile) -> list[str]:
+    return sorted(server.key or "" for server in file.servers)
 
 
 def _identify_machine(server: ServerLine) -> tuple[list[str], str]:

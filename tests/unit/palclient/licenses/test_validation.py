@@ -239,3 +239,12 @@ def test_signature_error_mentions_removed_server_key():
     text = make_signed_license(KEY, header, "FEATURE CAM acme 1.0 permanent 5")
     (error,) = validate_texts(text.replace(key_field, "")).errors
     assert "KEY= was changed or removed" in error.text
+
+
+@pytest.mark.parametrize("hostid, blames_key", [("0200000000a1", True), ("0200000000b2", False)])
+def test_error_for_second_file_mentions_key_if_only_that_differs(hostid, blames_key):
+    first = f"SERVER lic1 0200000000a1 27000 KEY={'ab' * 32}\nVENDOR acme\n"
+    second = f"SERVER lic1 {hostid} 27000\nVENDOR acme\n"
+    feature_line = "INCREMENT CAM acme 1.0 permanent 2 SIGN=0123ABCD\n"
+    (error,) = validate_texts(first + feature_line, second + feature_line).errors
+    assert ("KEY= is missing or different" in error.text) == blames_key
