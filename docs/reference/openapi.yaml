@@ -5,7 +5,7 @@ openapi: 3.1.0
 info:
   title: palclient wire protocol
   version: "1"
-  summary: Floating licenses from three redundant servers.
+  summary: Floating licenses with automatic failover.
   description: |
     Check out, renew and release floating license seats. See protocol.md for retries, failover
     and long polling. Clients ignore unknown fields.

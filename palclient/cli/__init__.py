@@ -97,7 +97,8 @@ def main(argv: list[str] | None = None) -> int:
 def new_parser(names: Collection[str] = COMMANDS) -> argparse.ArgumentParser:
     """Build a parser that lists all commands, but loads arguments only for those in ``names``."""
     parser = argparse.ArgumentParser(
-        prog=get_program_name(), description="Floating licenses from three redundant servers."
+        prog=get_program_name(),
+        description="Floating licenses for Python applications, with automatic failover.",
     )
     parser.add_argument("--version", action="version", version=f"palclient {__version__}")
     parser.add_argument(
