@@ -11,6 +11,14 @@ InstallDir "$PROGRAMFILES64\Sketch"
 RequestExecutionLevel admin
 
 Section
+  ; A silent installer skips files that are in use, which would leave a mix of two versions.
+  ClearErrors
+  Delete "$INSTDIR\sketch.exe"
+  ${If} ${Errors}
+    SetErrorLevel 1
+    Abort "Close Sketch, and run this installer again."
+  ${EndIf}
+
   ; Sketch.ini is not packaged, because an upgrade would overwrite it.
   SetOutPath $INSTDIR
   RMDir /r "$INSTDIR\_internal"

@@ -9,6 +9,7 @@ import os
 import shutil
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -17,7 +18,7 @@ import pytest
 from palclient import read_ini
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from tests.support.installation import KEY, OTHER_KEY
-from tests.support.processes.children import ROOT, clean_environment
+from tests.support.processes.children import ROOT, clean_environment, wait_until
 from tests.support.processes.server_tls import write_certificate
 from tests.support.processes.servers import HOST, ServerProcess, run_palserver
 from tests.support.processes.wine import call_wine, run_in_wine, to_wine_path
@@ -33,13 +34,21 @@ GUIDE = blocks(ROOT / "docs/howto/build-an-installer.md")
 ENTRY_POINT = next(block.text for block in GUIDE if block.kind == "py")
 BUILD_COMMANDS, DOCTOR_COMMAND = (block.text for block in GUIDE if block.kind == "sh")
 PUBLISHER_KEY = PublisherKey.generate()
+EXECUTABLE = r"C:\Program Files\Sketch\sketch.exe"
 VERSIONS = ("1.0.0", "1.1.0", "1.2.0", "1.3.0")
 # A windowed executable has no streams, so it reports to a file.
 APPLICATION = f"""
-import json
+import json, time
 from pathlib import Path
 import palclient
 
+if sys.argv[1] == "--stay-open":
+    Path(sys.argv[2]).touch()
+    for _ in range(1200):
+        time.sleep(0.1)
+        if not Path(sys.argv[2]).exists():
+            break
+    sys.exit()
 try:
     with palclient.checkout(
         "SKETCH", publisher_keys=[{str(PUBLISHER_KEY.public)!r}], app="Sketch",
@@ -152,7 +161,7 @@ class Deployment:
         """Return its version, and the server that granted a seat or the reason for the failure."""
         report = self._directory / "report.json"
         report.unlink(missing_ok=True)
-        run_in_wine(r"C:\Program Files\Sketch\sketch.exe", to_wine_path(report))
+        run_in_wine(EXECUTABLE, to_wine_path(report))
         return tuple(json.loads(report.read_text()))
 
     def read_log(self):
@@ -223,6 +232,20 @@ def test_corrected_values_take_effect_and_semicolons_fail(deployment, servers):
     assert deployment.install("1.3.0", make_settings("27000@a;27000@b;27000@c")) != 0
     assert "separated by semicolons" in deployment.read_log()
     assert deployment.ini.read_bytes() == content
+
+
+@pytest.mark.parametrize("deployment", ["nsis"], indirect=True)
+def test_upgrade_of_running_application_fails_and_leaves_it_whole(deployment, servers, tmp_path):
+    settings = make_settings(servers[0])
+    assert deployment.install("1.0.0", settings) == 0
+    marker = tmp_path / "running"
+    with ThreadPoolExecutor() as executor:
+        executor.submit(run_in_wine, EXECUTABLE, "--stay-open", to_wine_path(marker))
+        wait_until(marker.exists, "the application starts", 120)
+        exit_code = deployment.install("1.1.0", settings)
+        marker.unlink()
+    assert exit_code == 1
+    assert deployment.start_application() == ("1.0.0", servers[0])
 
 
 def test_properties_alone_set_up_triad(deployment, tmp_path):
