@@ -31,9 +31,9 @@ class Reason(Enum):
     CA_FILE_OBSOLETE = "the input does not use this certificate"
     SAME_VALUE = "the file already has this value"
     NOT_GIVEN = "the input does not set it"
-    OLD_INPUT = "the input is the same as before, and the file has been edited since"
-    REDIRECTED = "the input is for the previous servers, and the file has been redirected since"
-    NO_RECORD = "no installer has a record of setting it"
+    OLD_INPUT = "the input is the same as in an earlier installation"
+    REDIRECTED = "the input is for the same servers as before, but the file names others"
+    NO_RECORD = "the file was set up without a record of an installer's input"
 
 
 _WRITE_REASONS = frozenset(

@@ -36,6 +36,7 @@ _USAGE = "The arguments are: TARGET.ini [SOURCE.ini] [SERVERNAME= TLS= CAFILE= P
 # Line breaks and other control characters.
 _CONTROL_CHARACTER = r"[\x00-\x08\n-\x1f\x7f-\x9f\u2028\u2029]"
 _JOINED_SECRET = rf"(?i)({PROXY.key}|{ACCESS_KEY.key})\s*="
+_URL_WITH_PASSWORD = r"://[^:@]*:.*@"  # noqa: S105 - a pattern
 _CA_FORMAT = FileFormatSpec(
     content="CA certificate", limit_bytes=SIZE_LIMIT_BYTES, error=ConfigError, save_as=""
 )
@@ -141,9 +142,11 @@ def _validate_value(key: str, value: GivenValue) -> str:
     problem = ""
     if re.search(_CONTROL_CHARACTER, value.text):
         problem = "contains a line break or another control character"
+    # The next two are checked here, because the parsers' errors would quote the secret.
     elif key != ACCESS_KEY.key and (joined := re.search(_JOINED_SECRET, value.text)):
-        # Checked first, because the other errors quote the value.
         problem = f"contains {joined[1].upper()}, which must be given separately"
+    elif key in {CA_FILE.key, SERVERS.key} and re.search(_URL_WITH_PASSWORD, value.text):
+        problem = "is a URL with a password, which only PROXY can be"
     elif key not in {CA_FILE.key, SERVERS.key} and not value.text.isascii():
         problem = "contains a character that is not ASCII"
     if problem:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from palclient import logs
 from palclient.atomic_write import create_file
-from palclient.connection_settings import ACCESS_KEY, CA_FILE, PROXY, SERVERS
+from palclient.connection_settings import ACCESS_KEY, CA_FILE, PROXY
 from palclient.errors import PalError, explain
 from palclient.installer.decision import Decision, Reason
 from palclient.installer.source_file import KEYS
@@ -17,9 +17,10 @@ from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import escape_unprintable
 
 LOG_SUFFIX = "-setup.log"
-_MOVE_ADVICE = (
-    "To move this computer to the servers in the input, use palclient redirect, or delete the INI"
-    " file and apply the input again."
+_OVERRULED_INPUT = frozenset({Reason.OLD_INPUT, Reason.REDIRECTED, Reason.NO_RECORD})
+_APPLY_ADVICE = (
+    "To apply the whole input, delete the INI file and apply it again. To change only the servers,"
+    " use palclient redirect."
 )
 
 
@@ -34,8 +35,8 @@ def describe_decision(decision: Decision) -> list[str]:
         elif reason is Reason.SAME_VALUE:
             verb = "Unchanged"
         lines.append(f"{verb} {key} {_describe_value(key, decision)}: {reason.value}.")
-    if decision.reasons.get(SERVERS.key) in {Reason.REDIRECTED, Reason.NO_RECORD}:
-        lines.append(_MOVE_ADVICE)
+    if _OVERRULED_INPUT.intersection(decision.reasons.values()):
+        lines.append(_APPLY_ADVICE)
     return lines
 
 

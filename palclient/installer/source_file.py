@@ -24,7 +24,7 @@ from palclient.formats.ini import (
 from palclient.formats.ini_key_matching import is_typo, normalize_key_name
 from palclient.formats.ini_servername_lint import find_ignored_servernames
 from palclient.formats.ini_settings_lint import find_ignored_settings, find_license_section_lines
-from palclient.text.lexical import LINE_END
+from palclient.text.lexical import LINE_END, WHITESPACE
 from palclient.text.source import REMOVE_TXT_ADVICE, find_hidden_txt
 from palclient.user_settings import SECTION
 from palclient.values import Value, field, replace
@@ -36,7 +36,7 @@ _SPELLINGS = {
     ACCESS_KEY.key: ("LICENSEACCESSKEY", "ACCESSKEY", "PALCLIENTACCESSKEY"),
 }
 # Not a comment, a header or a setting. A key in Base64 can end in "=".
-_BARE_VALUE = r"(?![\[;#]|//)[^=]+|[\w+/-]{16,}=+"
+_BARE_VALUE = r"(?i)(?![\[;#]|//|rem\s)[^=]+|(?=.*[0-9+/])[\w+/-]{16,}=+"
 
 
 class GivenValue(Value):
@@ -79,6 +79,9 @@ def _is_absent(path: Path) -> bool:
         return False
     if txt_path := find_hidden_txt(str(path)):
         raise ConfigError(f"Found {txt_path} instead of {path.name}.", advice=REMOVE_TXT_ADVICE)
+    if os.path.lexists(f"{path}.ini"):
+        advice = "Remove one .ini from its name; Windows may be hiding the extension."
+        raise ConfigError(f"Found {path}.ini instead of {path.name}.", advice=advice)
     try:
         # A file that is listed, but cannot be accessed, is not absent.
         return path not in path.parent.iterdir()
@@ -127,10 +130,13 @@ def _find_problems_without_servername(document: IniDocument) -> Iterator[IniWarn
 
 
 def _find_wrapped_values(document: IniDocument) -> Iterator[IniWarning]:
-    lines = LINE_END.split(f"{document.text}\n")
+    """Yield blank settings whose value follows below, and an access key that continues there."""
+    lines = [line.strip(WHITESPACE) for line in LINE_END.split(document.text)]
     for entry in filter(None, map(document.find, KEYS)):
-        if not entry.value and re.fullmatch(_BARE_VALUE, lines[entry.line].strip(" \t\x1a")):
-            yield _make_problem(entry.line, entry.key, "its value is on the next line")
+        next_line = next(filter(None, lines[entry.line :]), "")
+        may_continue = not entry.value or entry.key.upper() == ACCESS_KEY.key
+        if may_continue and re.fullmatch(_BARE_VALUE, next_line):
+            yield _make_problem(entry.line, entry.key, "its value continues on the next line")
 
 
 def _find_misspelled_keys(document: IniDocument) -> Iterator[IniWarning]:

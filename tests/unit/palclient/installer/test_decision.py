@@ -34,7 +34,7 @@ def test_old_input_keeps_redirect_which_can_still_be_undone(site, tmp_path):
     site.install(source=OLD_INPUT)
     plan_redirect(site.target, to=NEW).apply(journal=tmp_path / "journal")
     site.install(source=OLD_INPUT)
-    assert f"Kept SERVERNAME {NEW}: the input is for the previous servers" in site.log
+    assert f"Kept SERVERNAME {NEW}: the input is for the same servers" in site.log
     assert "use palclient redirect" in site.log
     assert undo_redirect(tmp_path / "journal").is_complete
     assert site.get("SERVERNAME") == OLD
@@ -143,7 +143,7 @@ def test_file_without_record_keeps_servers_until_input_changes(site, record):
     site.install(source=OLD_INPUT)
     assert (site.get("SERVERNAME"), site.get("TLS")) == (NEW, None)
     assert site.get(RECORD) == f"servername:{digest(OLD)}"
-    assert f"Kept SERVERNAME {NEW}: no installer" in site.log
+    assert f"Kept SERVERNAME {NEW}: the file was set up without a record" in site.log
     site.install("SERVERNAME=27000@third")
     assert site.get("SERVERNAME") == "27000@third"
 

@@ -69,7 +69,8 @@ def test_ca_file_property_overrides_tls_no_in_source(site):
 
 
 def test_blank_arguments_and_values_are_not_given(site):
-    site.install("", "SERVERNAME=", "TLS= ", source=f"{SERVERS}\nTLS=\nCAFILE=\nPROXY=\n; end")
+    source = f"{SERVERS}\nTLS=\nCAFILE=\nPROXY=\nLICENSE_ACCESS_KEY=\nLastOpenedDocument=\n; end"
+    site.install("", "SERVERNAME=", "TLS= ", source=source)
     assert (site.get("SERVERNAME"), site.get("TLS"), site.get("PROXY")) == (NEW, None, None)
 
 
@@ -108,6 +109,8 @@ def test_environment_is_ignored(site, monkeypatch):
         (["TLS=no", "CAFILE=old.pem"], "contradicts"),
         (["PROXY=ann:secret@proxy:3128"], "does not begin with http"),
         (["PROXY=http://änn:secret@proxy"], "not ASCII"),
+        ([f"SERVERNAME={PROXY_URL}"], "URL with a password"),
+        ([f"CAFILE={PROXY_URL}"], "URL with a password"),
         (["CAFILE=missing.pem"], "No such file"),
         (["CAFILE=."], "not a file"),
     ],
@@ -138,6 +141,7 @@ def test_invalid_argument_is_rejected(site, arguments, reason):
         (f"{SERVERS}LICENSE_ACCESS_KEY={KEY}", "line of its own"),
         (f"{SERVERS}\nLICENSE_ACCESS_KEY={KEY} ; office", "single word"),
         (f"{SERVERS}\nLICENSE_ACCESS_KEY=\n{KEY}==", "next line"),
+        (f"{SERVERS}\nLICENSE_ACCESS_KEY={KEY[:20]}\n\n{KEY[20:]}", "next line"),
         (f"{SERVERS}\nLICENSE_ACCESS_KEY {KEY}", "must begin with LICENSE_ACCESS_KEY="),
         (f"{SERVERS}\nLICENCE_ACCESS_KEY={KEY}", "must begin with LICENSE_ACCESS_KEY="),
         (f"{SERVERS}\n[Keys]\nLICENSE_ACCESS_KEY={KEY}", "not in the same section"),
@@ -181,9 +185,10 @@ def test_der_certificate_is_copied_unchanged_from_working_directory(site, monkey
     assert site.target.with_name(site.get("CAFILE")).read_bytes() == content
 
 
-def test_source_with_hidden_txt_extension_is_rejected(site):
-    site.source.with_name("Sketch.ini.txt").write_text("")
-    assert_rejected(site, "Remove .txt", SERVERS)
+@pytest.mark.parametrize("name", ["Sketch.ini.txt", "Sketch.ini.ini"])
+def test_source_with_hidden_extension_is_rejected(site, name):
+    site.source.with_name(name).write_text("")
+    assert_rejected(site, "hiding the extension", SERVERS)
 
 
 def test_unreachable_source_directory_is_rejected(site):

@@ -180,13 +180,14 @@ def test_log_has_one_line_for_each_setting_and_no_secret(site):
     site.install("CAFILE=old.pem", source=f"{SERVERS}\nLICENSE_ACCESS_KEY={KEY}")
     site.edit("TLS", "no")
     site.install(SERVERS, "TLS=yes", f"PROXY={PROXY_URL}")
-    assert site.log.splitlines()[2:] == [
+    assert site.log.splitlines()[2:-1] == [
         f"Unchanged SERVERNAME {NEW}: the file already has this value.",
-        "Kept TLS no: the input is the same as before, and the file has been edited since.",
+        "Kept TLS no: the input is the same as in an earlier installation.",
         f"Kept CAFILE {copy_name()}: the input does not set it.",
         "Set PROXY (hidden): the input has a new value.",
         "Kept LICENSE_ACCESS_KEY (hidden): the input does not set it.",
     ]
+    assert "delete the INI file" in site.log
 
 
 def test_log_does_not_quote_invalid_value_of_target(site):
