@@ -16,7 +16,7 @@ from hashlib import sha256
 from typing import Any
 
 from palclient.core.flow import FailureKind, HttpRequest, HttpResponse, RequestFailure
-from palclient.core.json_fields import InvalidReplyError
+from palclient.core.json_fields import InvalidReplyError, read_text
 from palclient.core.protocol import parse_body
 from palclient.values import Value, replace
 
@@ -281,7 +281,8 @@ def _make_failure(
 def _make_unsigned_failure(response: HttpResponse) -> RequestFailure:
     """Build the failure for an unsigned response, without blaming the license for a web page."""
     try:
-        parse_body(response.body)
+        # Every response of a license server has this field. A portal can also respond with JSON.
+        read_text(parse_body(response.body), "node")
     except InvalidReplyError as error:
         return replace(_make_failure(response, str(error)), kind=FailureKind.NOT_OURS)
     return _make_failure(response, UNSIGNED)

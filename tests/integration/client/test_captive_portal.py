@@ -15,10 +15,16 @@ from tests.support.transport.tls import trusted_server_context, with_tls
 PUBLISHER_KEYS = [PublisherKey.generate().public]
 
 
+def sends_json_object(connection):
+    while connection.read_request():
+        connection.send(b'HTTP/1.1 511 Login\r\nContent-Length: 16\r\n\r\n{"captive":true}')
+
+
 @pytest.mark.parametrize(
     "portal, uses_tls, outcome",
     [
         (sends_html_page, False, "not ours"),
+        (sends_json_object, False, "not ours"),
         (sends_redirect, False, "not ours"),
         (sends_ssh_banner, True, "no TLS"),
         (with_tls(trusted_server_context(), sends_html_page), True, "not trusted"),

@@ -475,7 +475,7 @@ def _return_locked_seat(sender: BorrowRequestSender, store: BorrowedSeatStore) -
         error = make_request_error(seat.build_return_request(), result)
         if isinstance(result, MasterResponse) and not seat.is_from(result.reply.sender):
             error = make_wrong_cluster_error(seat, result.reply.sender.node)
-        if seat_to_keep.is_returning:
+        if is_confirmed and seat_to_keep.is_returning:
             error.advice = f"{NOT_USABLE_OFFLINE_ADVICE} {error.advice}"
         raise error
     if extension is not None:
