@@ -14,10 +14,20 @@ def shorten_table(row_count: int, row_height: int, excess_height: int) -> int:
     return max(1, row_count - ceil(max(0, excess_height) / row_height))
 
 
-def compute_shift(start: int, length: int, screen_start: int, screen_length: int) -> int:
-    """Return how far to move a window left or up, so that it ends on the screen.
+class GrowthTracker:
+    """Follows a window's width or height, to move it only when it grows past the screen's edge."""
 
-    The window's start is never moved off the screen.
-    """
-    overhang = start + length - (screen_start + screen_length)
-    return max(0, min(overhang, start - screen_start))
+    def __init__(self) -> None:
+        self._length = 0
+        self._max_length = 0  # On the current page.
+
+    def compute_shift(self, start: int, length: int, screen: range, *, is_new_page: bool) -> int:
+        """Return how far to move the window left or up. Its start never leaves the screen."""
+        # The user has parked a window that overhangs already. It must not jump back whenever its
+        # table loses a row and regains it.
+        was_parked = start + self._length > screen.stop
+        has_grown = length > (self._max_length if was_parked and not is_new_page else self._length)
+        self._length = length
+        self._max_length = length if is_new_page else max(length, self._max_length)
+        overhang = start + length - screen.stop
+        return max(0, min(overhang, start - screen.start)) if has_grown else 0

@@ -54,15 +54,20 @@ class TkViewer:
 
     def __init__(self, font_size):
         import tkinter as tk
-        from tkinter import font
 
         from palclient.dialog.views.tk.view import TkView
 
         root = tk.Tk()
         root.withdraw()
-        for name in ("TkDefaultFont", "TkTextFont"):
-            font.nametofont(name).configure(size=font_size)
+        self.set_font_size(font_size)
         self.view = TkView(root)
+
+    def set_font_size(self, size):
+        """Change the application's font."""
+        from tkinter import font
+
+        for name in ("TkDefaultFont", "TkTextFont"):
+            font.nametofont(name).configure(size=size)
 
     def measure(self, action=None):
         """Return the rectangle of a button, or else of the window."""
@@ -96,6 +101,19 @@ class QtViewer:
         font.setPointSize(font_size)
         self._application.setFont(font)
         self.view = QtView(None)
+
+    def set_style_sheet(self, text):
+        """Set the application's style sheet."""
+        self._application.setStyleSheet(text)
+
+    def set_font_size(self, size):
+        """Change the font of the open dialog."""
+        self.set_style_sheet(f"QWidget {{ font-size: {size}pt }}")
+
+    def is_error_whole(self):
+        """Return whether the error's label is high enough for its text."""
+        label = self.view._window._error
+        return label.height() >= label.heightForWidth(label.width())
 
     def measure(self, action=None):
         """Return the rectangle of a button, or else of the window."""

@@ -77,6 +77,8 @@ def test_window_moves_only_when_it_grows_past_screen_edge(toolkit):
         parked_position = evaluate("viewer.measure()")[:2]
 
         evaluate("draw(replace(QUEUE, status='You are number 2 of 2 in the queue.'))")
+        evaluate("draw(replace(QUEUE, holders=QUEUE.holders[:4]))")
+        evaluate("draw(QUEUE)")
         evaluate("draw(CONNECTING)")
         wait_until(lambda: evaluate("viewer.measure()")[3] < 700, "the window shrinks")
         assert evaluate("viewer.measure()")[:2] == parked_position
@@ -84,6 +86,10 @@ def test_window_moves_only_when_it_grows_past_screen_edge(toolkit):
         evaluate("draw(QUEUE)")
         wait_until(lambda: evaluate("viewer.measure()")[3] in range(590, 601), "the move up")
         assert evaluate("viewer.measure()")[0] == parked_position[0]
+
+        height = evaluate("viewer.measure()[3] - viewer.measure()[1]")
+        evaluate("viewer.set_font_size(12)")
+        wait_until(lambda: evaluate("viewer.measure()[3] - viewer.measure()[1]") > height, "growth")
 
 
 @qt6_and_qt5
@@ -96,6 +102,15 @@ def test_long_labels_are_shown_whole_and_long_url_fits_on_screen(toolkit, tmp_pa
             assert evaluate("viewer.list_clipped_texts()") == []
         show_on_screen(evaluate, "LONG_URL", LAPTOP_SIZE)
         assert evaluate("viewer.list_clipped_texts()") == [evaluate("LONG_URL.contacts[0].value")]
+
+
+@pytest.mark.parametrize("toolkit", ["PySide6"], indirect=True)
+def test_error_with_long_url_has_all_its_lines_despite_style_sheet(toolkit):
+    with open_viewer(virtual_screen(size=NETBOOK_SIZE), toolkit, font_size=9) as evaluate:
+        evaluate("viewer.set_style_sheet('QFrame { padding: 2px }')")
+        evaluate("draw(replace(FORM, problem=f'{QUEUE.text} {URL_ROW.value} {QUEUE.text}'))")
+        assert evaluate("viewer.is_error_whole()")
+        assert not evaluate("viewer.is_scrollable()")
 
 
 @qt6_and_qt5

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from palclient.dialog.views.screen_fit import TITLE_BAR_HEIGHT, compute_shift
+from palclient.dialog.views.screen_fit import TITLE_BAR_HEIGHT, GrowthTracker
 
 # An estimate for the left and right borders together, like ``TITLE_BAR_HEIGHT``.
 _BORDERS_WIDTH = 16
@@ -16,46 +16,45 @@ class WindowPlacement:
     def __init__(self, gui: Any, dialog: Any) -> None:
         self._gui = gui
         self._dialog = dialog
-        self._previous_width = 0
-        self._previous_height = 0
+        self._width = GrowthTracker()
+        self._height = GrowthTracker()
 
     def measure_max_size(self) -> tuple[int, int]:
         """Return the largest width and height that fit on the screen, without the window frame."""
-        area = self._find_screen_area()
+        screen = self._find_screen() or self._gui.QGuiApplication.primaryScreen()
+        area = screen.availableGeometry()
         frame_size = self._dialog.frameSize() - self._dialog.size()
         return (
             area.width() - max(frame_size.width(), _BORDERS_WIDTH),
             area.height() - max(frame_size.height(), TITLE_BAR_HEIGHT),
         )
 
-    def keep_on_screen(self) -> None:
+    def keep_on_screen(self, *, is_new_page: bool) -> None:
         """Move the visible dialog left or up if necessary. Call this after each resize."""
-        dialog = self._dialog
-        area = self._find_screen_area()
-        frame = dialog.frameGeometry()
-        shift_left = 0
-        shift_up = 0
-        if dialog.width() > self._previous_width:
-            shift_left = compute_shift(frame.x(), frame.width(), area.x(), area.width())
-        if dialog.height() > self._previous_height:
-            shift_up = compute_shift(frame.y(), frame.height(), area.y(), area.height())
-        self._previous_width = dialog.width()
-        self._previous_height = dialog.height()
-        if shift_left or shift_up:
-            dialog.move(frame.x() - shift_left, frame.y() - shift_up)
+        screen = self._find_screen()
+        if screen is None:
+            return
+        area = screen.availableGeometry()
+        frame = self._dialog.frameGeometry()
+        columns = range(area.x(), area.x() + area.width())
+        rows = range(area.y(), area.y() + area.height())
+        left = self._width.compute_shift(frame.x(), frame.width(), columns, is_new_page=is_new_page)
+        up = self._height.compute_shift(frame.y(), frame.height(), rows, is_new_page=is_new_page)
+        if left or up:
+            self._dialog.move(frame.x() - left, frame.y() - up)
 
-    def _find_screen_area(self) -> Any:
-        """Return the usable area of the screen on which the dialog is, or will appear."""
+    def _find_screen(self) -> Any:
+        """Return the screen on which the dialog is or will appear, or None."""
         parent = self._dialog.parentWidget()
         if self._dialog.isVisible():
             # Unlike the center, the top edge does not cross to another screen as the dialog grows.
-            point = self._dialog.geometry().center()
-            point.setY(self._dialog.geometry().top())
+            geometry = self._dialog.geometry()
+            top_center = geometry.center()
+            top_center.setY(geometry.top())
+            points = [top_center, geometry.topLeft(), geometry.topRight()]
         elif parent is not None:
-            point = parent.window().geometry().center()
+            points = [parent.window().geometry().center()]
         else:
-            point = self._gui.QCursor.pos()
+            points = [self._gui.QCursor.pos()]
         # ``QWidget.screen`` would invalidate a QScreen that a PySide6 application has kept.
-        application = self._gui.QGuiApplication
-        screen = application.screenAt(point) or application.primaryScreen()
-        return screen.availableGeometry()
+        return next(filter(None, map(self._gui.QGuiApplication.screenAt, points)), None)

@@ -8,7 +8,7 @@ from palclient.dialog.views.colors import ColorPalette, blend_colors
 def build_style_sheet(colors: ColorPalette, line_height: int) -> str:
     """Build the dialog's style sheet, with sizes relative to the line height in pixels."""
     sheet = f"""
-        #body, QScrollArea {{ background: {colors.surface}; border: none; }}
+        #body, QScrollArea {{ background: {colors.surface}; border: none; margin: 0; padding: 0; }}
         #footer {{ background: {colors.panel}; border-top: 1px solid {colors.divider}; }}
         #part, QLabel {{ background: transparent; color: {colors.text}; }}
         #muted {{ color: {colors.muted}; }}

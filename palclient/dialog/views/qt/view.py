@@ -115,7 +115,7 @@ class QtView:
             return False
         if self._window is not None and _is_visible(self._window.dialog):
             self._window.stacking.update()
-            self._window.scroll_to_new_focus()
+            self._window.tick()
         return True
 
     def is_open(self) -> bool:

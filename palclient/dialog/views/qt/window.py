@@ -63,10 +63,25 @@ class QtWindow:
         dialog.setAttribute(self._qt.WidgetAttribute.WA_QuitOnClose, False)
         dialog.setFocusPolicy(self._qt.FocusPolicy.ClickFocus)
         dialog.rejected.connect(self._on_close_request)
-        # Qt 5 adds a "?" button to the title bar, and has QShortcut in QtWidgets.
+        # Qt 5 adds a "?" button to the title bar.
         dialog.setWindowFlag(self._qt.WindowType.WindowContextHelpButtonHint, False)
+        self._add_shortcut("Esc", self._on_escape)
+        # These keys would not reach the scroll area while a button below it has the focus.
+        self._scroll_shortcuts = [
+            self._add_shortcut("PgUp", partial(self._scroll_by, -1)),
+            self._add_shortcut("PgDown", partial(self._scroll_by, 1)),
+        ]
+
+    def _add_shortcut(self, key: str, callback: Callable[[], None]) -> Any:
+        # Qt 5 has QShortcut in QtWidgets.
         shortcut_class = getattr(self._gui, "QShortcut", None) or self._widgets.QShortcut
-        shortcut_class(self._gui.QKeySequence("Esc"), dialog).activated.connect(self._on_escape)
+        shortcut = shortcut_class(self._gui.QKeySequence(key), self.dialog)
+        shortcut.activated.connect(callback)
+        return shortcut
+
+    def _scroll_by(self, pages: int) -> None:
+        scrollbar = self._scroll_area.verticalScrollBar()
+        scrollbar.setValue(scrollbar.value() + pages * scrollbar.pageStep())
 
     def _create_layout(self) -> None:
         """Create the body and the button bar below it, and apply the style sheet."""
@@ -224,6 +239,9 @@ class QtWindow:
         label.setTextFormat(self._qt.TextFormat.PlainText)
         label.setWordWrap(wraps)
         label.setIndent(0)
+        if wraps:
+            # Otherwise, Qt computes the height for the width of the longest word, such as a URL.
+            label.setMinimumWidth(1)
         return label
 
     def show_without_focus(self) -> None:
@@ -301,15 +319,20 @@ class QtWindow:
         self._fit_to_screen(page)
         if not self.dialog.isVisible():
             self._show(page)
-        self._placement.keep_on_screen()
+        is_new_page = previous is None or previous.state is not page.state
+        self._placement.keep_on_screen(is_new_page=is_new_page)
         if is_new_input:
             self._scroll_area.verticalScrollBar().setValue(0)
         if page.problem:
             self._scroll_area.ensureWidgetVisible(self._error, 0, 0)
         self._announcer.on_page_changed(page)
 
-    def scroll_to_new_focus(self) -> None:
-        """Scroll to the focused widget if the focus has moved. Call this regularly."""
+    def tick(self) -> None:
+        """Follow changes of the font and the focus. Call this regularly."""
+        body = self._body
+        if self._page is not None and body.heightForWidth(body.width()) != body.height():
+            self._fit_to_screen(self._page)
+            self._placement.keep_on_screen(is_new_page=False)
         widget = self.dialog.focusWidget()
         if widget is not self._last_focus_widget and widget not in (None, self._body):
             self._scroll_area.ensureWidgetVisible(widget, 0, 0)
@@ -338,6 +361,8 @@ class QtWindow:
         self._body.setFixedSize(width, body_height)
         self._scroll_area.setFixedSize(width, min(body_height, max_body_height))
         self._footer.setFixedWidth(width)
+        for shortcut in self._scroll_shortcuts:
+            shortcut.setEnabled(body_height > max_body_height)
         self.dialog.layout().activate()
 
     def _measure_width(self) -> int:
@@ -350,8 +375,11 @@ class QtWindow:
         ]
         self._contacts.layout().setColumnMinimumWidth(2, max(link_widths, default=0))
         self._update_layouts()
-        row_widths = (frame.minimumSizeHint().width() for frame in (self._details, self._contacts))
-        content_width = max(self._content_width, *row_widths)
+        frames = (self._details, self._contacts, self._form)
+        row_widths = [
+            frame.minimumSizeHint().width() for frame in frames if frame.isVisibleTo(self.dialog)
+        ]
+        content_width = max([self._content_width, *row_widths])
         # Unlike the other sections, the links are not indented.
         indents = self._line_height // 2 * 2
         column_width = max(content_width + indents, self._links.sizeHint().width())

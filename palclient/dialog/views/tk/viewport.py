@@ -15,6 +15,7 @@ class BodyViewport:
         self._line_height = theme.line_height
         self._height = 0
         self._offset = 0
+        self._body_size = (0, 0)
         self._frame = tk.Frame(toplevel, background=theme.colors.surface)
         self._frame.pack(fill="both")
         margin = theme.line_height * 3 // 2
@@ -30,8 +31,13 @@ class BodyViewport:
         for sequence in ("<Prior>", "<Next>", "<MouseWheel>", "<Button-4>", "<Button-5>"):
             toplevel.bind(sequence, self._on_scroll_input, add=True)
 
+    def is_outdated(self) -> bool:
+        """Return whether the body's size has changed since the last `resize`."""
+        return self._body_size != (self.body.winfo_reqwidth(), self.body.winfo_reqheight())
+
     def resize(self, max_height: int) -> None:
         """Adopt the size of the body, up to ``max_height``."""
+        self._body_size = (self.body.winfo_reqwidth(), self.body.winfo_reqheight())
         self._height = max(1, min(self.body.winfo_reqheight(), max_height))
         self._frame.configure(width=self.body.winfo_reqwidth(), height=self._height)
         if self._height < self.body.winfo_reqheight():

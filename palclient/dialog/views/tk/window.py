@@ -6,6 +6,7 @@ from whichever thread runs the garbage collector, but only the window's thread m
 
 from __future__ import annotations
 
+import re
 import sys
 import tkinter as tk
 from collections import deque
@@ -17,7 +18,7 @@ from palclient.dialog.pages.model import ButtonAction, Page
 from palclient.dialog.views.screen_fit import (
     MAX_VISIBLE_ROWS,
     TITLE_BAR_HEIGHT,
-    compute_shift,
+    GrowthTracker,
     shorten_table,
 )
 from palclient.dialog.views.tk.stacking import WindowStackingGuard, is_unmanaged
@@ -46,6 +47,8 @@ class TkWindow:
         self._is_modal = is_modal
         self._is_shown = False
         self._tick_count = 0
+        self._width = GrowthTracker()
+        self._height = GrowthTracker()
         self._page: Page | None = None
         self._buttons: dict[ButtonAction, ttk.Button] = {}
         self._row_labels: list[tk.Label] = []
@@ -240,7 +243,6 @@ class TkWindow:
         """Display ``page``, rebuilding only the widgets that differ from the previous page."""
         previous = self._page
         self._page = page
-        previous_size = (self._toplevel.winfo_reqwidth(), self._toplevel.winfo_reqheight())
         if previous is None or previous.icon != page.icon:
             self._icon.draw(page.icon)
         self._update_sections(page)
@@ -256,8 +258,7 @@ class TkWindow:
         self._fit_to_screen(page)
         if previous is None:
             self._show_centered()
-        else:
-            self._keep_on_screen(*previous_size)
+        self._keep_on_screen(is_new_page=previous is None or previous.state is not page.state)
         if is_new_input:
             self._viewport.scroll_to(0)
         if page.problem:
@@ -286,22 +287,20 @@ class TkWindow:
         self._viewport.resize(max_body_height)
         self._toplevel.update_idletasks()
 
-    def _keep_on_screen(self, previous_width: int, previous_height: int) -> None:
+    def _keep_on_screen(self, *, is_new_page: bool) -> None:
         """Move the window only if it has grown past the screen's edge. It may be parked there."""
         toplevel = self._toplevel
-        screen_width, screen_height = self._measure_screen()
-        if not self._is_on_known_monitor(toplevel.winfo_rootx(), toplevel.winfo_rooty()):
-            return
+        columns, rows = map(range, self._measure_screen())
+        x = toplevel.winfo_rootx()
+        y = toplevel.winfo_rooty()
         width = toplevel.winfo_reqwidth()
         height = toplevel.winfo_reqheight()
-        shift_left = 0
-        shift_up = 0
-        if width > previous_width:
-            shift_left = compute_shift(toplevel.winfo_rootx(), width, 0, screen_width)
-        if height > previous_height:
-            shift_up = compute_shift(toplevel.winfo_rooty(), height, 0, screen_height)
-        if shift_left or shift_up:
-            toplevel.geometry(f"+{toplevel.winfo_x() - shift_left}+{toplevel.winfo_y() - shift_up}")
+        left = self._width.compute_shift(x, width, columns, is_new_page=is_new_page)
+        up = self._height.compute_shift(y, height, rows, is_new_page=is_new_page)
+        # Unlike ``winfo_y``, this position includes the title bar with every window manager.
+        position = re.search(r"\+(-?\d+)\+(-?\d+)", toplevel.geometry())
+        if (left or up) and position and self._is_on_known_monitor(x, y):
+            toplevel.geometry(f"+{int(position[1]) - left}+{int(position[2]) - up}")
 
     def _is_on_known_monitor(self, x: int, y: int) -> bool:
         screen_width, screen_height = self._measure_screen()
@@ -511,6 +510,9 @@ class TkWindow:
         if not self._toplevel.winfo_exists():
             return False
         self._tick_count += 1
+        if self._page is not None and self._viewport.is_outdated():  # The font has changed.
+            self._fit_to_screen(self._page)
+            self._keep_on_screen(is_new_page=False)
         if self._is_modal and self._is_shown and self._tick_count % STACKING_INTERVAL_TICKS == 0:
             self._stacking.update()
         if self._page is not None and self._page.is_busy:
