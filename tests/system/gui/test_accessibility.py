@@ -87,9 +87,10 @@ def test_window_moves_only_when_it_grows_past_screen_edge(toolkit):
         wait_until(lambda: evaluate("viewer.measure()")[3] in range(590, 601), "the move up")
         assert evaluate("viewer.measure()")[0] == parked_position[0]
 
-        height = evaluate("viewer.measure()[3] - viewer.measure()[1]")
-        evaluate("viewer.set_font_size(12)")
-        wait_until(lambda: evaluate("viewer.measure()[3] - viewer.measure()[1]") > height, "growth")
+        body_height = "viewer.measure(CANCEL)[1] - viewer.measure()[1]"
+        previous_height = evaluate(body_height)
+        evaluate("viewer.set_font_size(14)")
+        wait_until(lambda: evaluate(body_height) > previous_height + 20, "the body grows")
 
 
 @qt6_and_qt5
