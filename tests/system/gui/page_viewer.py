@@ -110,6 +110,11 @@ class QtViewer:
         """Change the font of the open dialog."""
         self.set_style_sheet(f"QWidget {{ font-size: {size}pt }}")
 
+    def has_frame(self):
+        """Return whether the window manager has reported the window's frame."""
+        dialog = self.view._window.dialog
+        return dialog.frameSize() != dialog.size()
+
     def is_error_whole(self):
         """Return whether the error's label is high enough for its text."""
         label = self.view._window._error

@@ -93,6 +93,19 @@ def test_window_moves_only_when_it_grows_past_screen_edge(toolkit):
         wait_until(lambda: evaluate(body_height) > previous_height + 20, "the body grows")
 
 
+@pytest.mark.parametrize("toolkit", ["PySide6"], indirect=True)
+def test_window_frame_does_not_count_as_growth(toolkit, tmp_path):
+    """The window manager reports the frame only after the first page has been drawn."""
+    screen = screen_with_window_manager(tmp_path, NETBOOK_SIZE)
+    with open_viewer(screen, toolkit, font_size=9) as evaluate:
+        show_on_screen(evaluate, "QUEUE", NETBOOK_SIZE)
+        wait_until(lambda: evaluate("viewer.has_frame()"), "the frame")
+        evaluate("viewer.move(700, 450)")
+        wait_until(lambda: evaluate("viewer.measure()")[0] in range(700, 710), "the move")
+        evaluate("draw(replace(QUEUE, status='You are number 2 of 2 in the queue.'))")
+        assert evaluate("viewer.measure()")[0] in range(700, 710)
+
+
 @qt6_and_qt5
 def test_long_labels_are_shown_whole_and_long_url_fits_on_screen(toolkit, tmp_path):
     screen = screen_with_window_manager(tmp_path, LAPTOP_SIZE)

@@ -36,10 +36,13 @@ class WindowPlacement:
             return
         area = screen.availableGeometry()
         frame = self._dialog.frameGeometry()
-        columns = range(area.x(), area.x() + area.width())
-        rows = range(area.y(), area.y() + area.height())
-        left = self._width.compute_shift(frame.x(), frame.width(), columns, is_new_page=is_new_page)
-        up = self._height.compute_shift(frame.y(), frame.height(), rows, is_new_page=is_new_page)
+        # Track the size without the frame, which the window manager only reports later.
+        size = self._dialog.size()
+        border = frame.size() - size
+        columns = range(area.x(), area.x() + area.width() - border.width())
+        rows = range(area.y(), area.y() + area.height() - border.height())
+        left = self._width.compute_shift(frame.x(), size.width(), columns, is_new_page=is_new_page)
+        up = self._height.compute_shift(frame.y(), size.height(), rows, is_new_page=is_new_page)
         if left or up:
             self._dialog.move(frame.x() - left, frame.y() - up)
 

@@ -334,6 +334,10 @@ class QtWindow:
             self._fit_to_screen(self._page)
             self._placement.keep_on_screen(is_new_page=False)
         widget = self.dialog.focusWidget()
+        can_scroll = body.height() > self._scroll_area.height()
+        # The table and the drop-down list use the page keys themselves.
+        for shortcut in self._scroll_shortcuts:
+            shortcut.setEnabled(can_scroll and widget not in (self._table, self._combobox))
         if widget is not self._last_focus_widget and widget not in (None, self._body):
             self._scroll_area.ensureWidgetVisible(widget, 0, 0)
         self._last_focus_widget = widget
@@ -361,8 +365,6 @@ class QtWindow:
         self._body.setFixedSize(width, body_height)
         self._scroll_area.setFixedSize(width, min(body_height, max_body_height))
         self._footer.setFixedWidth(width)
-        for shortcut in self._scroll_shortcuts:
-            shortcut.setEnabled(body_height > max_body_height)
         self.dialog.layout().activate()
 
     def _measure_width(self) -> int:
