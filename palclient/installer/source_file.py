@@ -35,8 +35,10 @@ _SPELLINGS = {
     SERVERS.key: ("SERVERNAME", "PALCLIENTSERVERNAME"),
     ACCESS_KEY.key: ("LICENSEACCESSKEY", "ACCESSKEY", "PALCLIENTACCESSKEY"),
 }
-# Not a comment, a header or a setting. A key in Base64 can end in "=".
-_BARE_VALUE = r"(?i)(?![\[;#]|//|rem\s)[^=]+|(?=.*[0-9+/])[\w+/-]{16,}=+"
+# A line that is not a comment, a header or a setting.
+_BARE_VALUE = r"(?i)(?![\[;#]|//|rem\s)[^=]+"
+# An access key, or its end. Base64 can end in "=", but so does a blank setting of the application.
+_KEY_FRAGMENT = r"(?a)[\w+/-]*\w[\w+/-]*(==)?|[\w+/-]{32,}="
 
 
 class GivenValue(Value):
@@ -131,11 +133,12 @@ def _find_problems_without_servername(document: IniDocument) -> Iterator[IniWarn
 
 def _find_wrapped_values(document: IniDocument) -> Iterator[IniWarning]:
     """Yield blank settings whose value follows below, and an access key that continues there."""
-    lines = [line.strip(WHITESPACE) for line in LINE_END.split(document.text)]
+    lines = LINE_END.split(f"{document.text}\n")
     for entry in filter(None, map(document.find, KEYS)):
-        next_line = next(filter(None, lines[entry.line :]), "")
-        may_continue = not entry.value or entry.key.upper() == ACCESS_KEY.key
-        if may_continue and re.fullmatch(_BARE_VALUE, next_line):
+        next_line = lines[entry.line].strip(WHITESPACE)
+        is_wrapped = not entry.value and re.fullmatch(_BARE_VALUE, next_line)
+        is_key = entry.key.upper() == ACCESS_KEY.key
+        if is_wrapped or (is_key and re.fullmatch(_KEY_FRAGMENT, next_line)):
             yield _make_problem(entry.line, entry.key, "its value continues on the next line")
 
 

@@ -74,6 +74,12 @@ def test_blank_arguments_and_values_are_not_given(site):
     assert (site.get("SERVERNAME"), site.get("TLS"), site.get("PROXY")) == (NEW, None, None)
 
 
+@pytest.mark.parametrize("line", ["Theme: dark", "------", "RecentProjectFile1=", "\nPortable"])
+def test_other_line_below_key_is_not_taken_for_its_end(site, line):
+    site.install(source=f"{SERVERS}\nLICENSE_ACCESS_KEY={KEY}\n{line}")
+    assert site.get("LICENSE_ACCESS_KEY") == KEY
+
+
 def test_property_supplies_servername_that_source_omits(site):
     site.install(SERVERS, source=f"[Window]\nSize=3\n[Büro]\nLICENSE_ACCESS_KEY={KEY}".encode())
     assert site.config.access_key.header[1] == f"Bearer {KEY}"
@@ -141,7 +147,8 @@ def test_invalid_argument_is_rejected(site, arguments, reason):
         (f"{SERVERS}LICENSE_ACCESS_KEY={KEY}", "line of its own"),
         (f"{SERVERS}\nLICENSE_ACCESS_KEY={KEY} ; office", "single word"),
         (f"{SERVERS}\nLICENSE_ACCESS_KEY=\n{KEY}==", "next line"),
-        (f"{SERVERS}\nLICENSE_ACCESS_KEY={KEY[:20]}\n\n{KEY[20:]}", "next line"),
+        (f"{SERVERS}\nLICENSE_ACCESS_KEY={KEY[:20]}\n{KEY[20:]}", "next line"),
+        (f"{SERVERS}\nLICENSE_ACCESS_KEY=\n{KEY}=", "next line"),
         (f"{SERVERS}\nLICENSE_ACCESS_KEY {KEY}", "must begin with LICENSE_ACCESS_KEY="),
         (f"{SERVERS}\nLICENCE_ACCESS_KEY={KEY}", "must begin with LICENSE_ACCESS_KEY="),
         (f"{SERVERS}\n[Keys]\nLICENSE_ACCESS_KEY={KEY}", "not in the same section"),
