@@ -263,7 +263,7 @@ def _is_unlike_daemon(path: Path, vendor_name: str) -> bool:
     if suffix in _TEXT_SUFFIXES:
         return not _is_directory(path)
     # The executable bit says nothing on Windows and on shares, and unpacking can clear it.
-    is_named_after_vendor = name.startswith(vendor_name.lower()) and not suffix[1:].isalpha()
+    is_named_after_vendor = re.fullmatch(rf"{re.escape(vendor_name.lower())}d?[-_.v0-9]*", name)
     is_daemon_name = is_named_after_vendor or name == "lmgrd" or suffix in _PROGRAM_SUFFIXES
     return not is_daemon_name and os.path.isfile(path)  # noqa: PTH113 - Path.is_file can raise
 

@@ -22,6 +22,7 @@ def list_warnings(directory, vendor_line):
         (r"VENDOR acme ..\rules\options.dat", "options.dat"),
         ("VENDOR acme lab.opt", "lab.opt"),
         ("VENDOR acme rules", "rules"),
+        ("VENDOR acme acme_options", "acme_options"),
         ("VENDOR acme acme.rules", "acme.rules"),
     ],
 )
