@@ -34,9 +34,10 @@ OTHER_DOTTED_NAMES = frozenset(
 """Strings that only look like our modules: keys, context variables and deliberate mistakes."""
 
 FOREIGN_ATTRIBUTES = frozenset(
-    "BaseTransport PollSelector QShortcut _default_root _fut_waiter _tryorder addFilter"
-    " addsection buffer fileno funcargs public_bytes_raw real_monotonic sqlite_errorcode"
-    " standalone stderr strerror verify_code verify_message version_tuple winerror worker".split()
+    "BaseTransport PollSelector QAccessibleAnnouncementEvent QShortcut _default_root _fut_waiter"
+    " _tryorder addFilter addsection buffer fileno funcargs public_bytes_raw real_monotonic"
+    " sqlite_errorcode standalone stderr strerror verify_code verify_message version_tuple winerror"
+    " worker".split()
 )
 """Attributes of other libraries that our code looks up by name."""
 
