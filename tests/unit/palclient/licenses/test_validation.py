@@ -225,7 +225,9 @@ def test_pasted_feature_line_is_not_served_and_belongs_in_separate_file(terms):
 
 
 @pytest.mark.parametrize(
-    "first_part, is_pasted", [(FIVE_SEAT_LICENSE, True), ("SERVER lic2 ANY 27000\n", False)]
+    "first_part, is_pasted",
+    [(FIVE_SEAT_LICENSE, True), ("SERVER lic2 ANY 27000\n", False)],
+    ids=["whole-license", "server-line"],
 )
 def test_surplus_server_error_advises_separate_file_only_after_paste(first_part, is_pasted):
     errors = validate_texts(first_part + TWO_SEAT_ADD_ON).errors
