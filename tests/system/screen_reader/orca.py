@@ -1,11 +1,9 @@
 """Run the Orca screen reader without sound, and read what it would say from its debug log."""
 
 import os
-import pty
 import re
 import subprocess
 import threading
-import tty
 from contextlib import ExitStack, contextmanager, suppress
 
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
@@ -77,9 +75,11 @@ def run_session_bus(environment):
 @contextmanager
 def run_orca(environment):
     """Run Orca, and yield its `OrcaTranscript` once it is ready."""
+    import tty  # Windows cannot import it, but also collects these tests.
+
     with ExitStack() as stack:
         # Orca buffers its log unless that is a terminal.
-        reader, writer = pty.openpty()
+        reader, writer = os.openpty()
         stack.callback(os.close, writer)
         tty.setraw(writer)
         transcript = OrcaTranscript(reader)
