@@ -37,8 +37,10 @@ _SPELLINGS = {
 }
 # A line that is not a comment, a header or a setting.
 _BARE_VALUE = r"(?i)(?![\[;#]|//|rem\s)[^=]+"
-# An access key, or its end. Base64 can end in "=", but so does a blank setting of the application.
-_KEY_FRAGMENT = r"(?a)[\w+/-]*\w[\w+/-]*(==)?|[\w+/-]{32,}="
+# A blank setting of the application. Base64 can end in "=" too, but has digits throughout.
+_BLANK_SETTING = r"[A-Za-z_.-]{1,32}\d*[A-Za-z_.-]{0,16}=$"
+# An access key, or its end: a single word that is not a comment, a header, a setting or a ruler.
+_KEY_FRAGMENT = rf"(?a)(?![\[;#]|//|{_BLANK_SETTING}|[\W_]+$)[!-<>-~]+=*"
 
 
 class GivenValue(Value):
@@ -133,9 +135,12 @@ def _find_problems_without_servername(document: IniDocument) -> Iterator[IniWarn
 
 def _find_wrapped_values(document: IniDocument) -> Iterator[IniWarning]:
     """Yield blank settings whose value follows below, and an access key that continues there."""
-    lines = LINE_END.split(f"{document.text}\n")
+    lines = [line.strip(WHITESPACE) for line in LINE_END.split(f"{document.text}\n")]
     for entry in filter(None, map(document.find, KEYS)):
-        next_line = lines[entry.line].strip(WHITESPACE)
+        # An empty line ends a value, but only once that has begun.
+        next_line = (
+            lines[entry.line] if entry.value else next(filter(None, lines[entry.line :]), "")
+        )
         is_wrapped = not entry.value and re.fullmatch(_BARE_VALUE, next_line)
         is_key = entry.key.upper() == ACCESS_KEY.key
         if is_wrapped or (is_key and re.fullmatch(_KEY_FRAGMENT, next_line)):

@@ -74,7 +74,10 @@ def test_blank_arguments_and_values_are_not_given(site):
     assert (site.get("SERVERNAME"), site.get("TLS"), site.get("PROXY")) == (NEW, None, None)
 
 
-@pytest.mark.parametrize("line", ["Theme: dark", "------", "RecentProjectFile1=", "\nPortable"])
+@pytest.mark.parametrize(
+    "line",
+    ["Theme: dark", "------", "RecentProjectFile1=", "Win32Path=", "\nPortable", "//lab", "#lab"],
+)
 def test_other_line_below_key_is_not_taken_for_its_end(site, line):
     site.install(source=f"{SERVERS}\nLICENSE_ACCESS_KEY={KEY}\n{line}")
     assert site.get("LICENSE_ACCESS_KEY") == KEY
@@ -149,6 +152,10 @@ def test_invalid_argument_is_rejected(site, arguments, reason):
         (f"{SERVERS}\nLICENSE_ACCESS_KEY=\n{KEY}==", "next line"),
         (f"{SERVERS}\nLICENSE_ACCESS_KEY={KEY[:20]}\n{KEY[20:]}", "next line"),
         (f"{SERVERS}\nLICENSE_ACCESS_KEY=\n{KEY}=", "next line"),
+        (f"{SERVERS}\nLICENSE_ACCESS_KEY={KEY}\nm4Tz8RwQ1bY=", "next line"),
+        (f"{SERVERS}\nLICENSE_ACCESS_KEY={KEY}\nr5!Wd.u%", "next line"),
+        (f"{SERVERS}\nLICENSE_ACCESS_KEY=\n\n{KEY}", "next line"),
+        (f"{SERVERS}\nTLS=\n \nyes", "next line"),
         (f"{SERVERS}\nLICENSE_ACCESS_KEY {KEY}", "must begin with LICENSE_ACCESS_KEY="),
         (f"{SERVERS}\nLICENCE_ACCESS_KEY={KEY}", "must begin with LICENSE_ACCESS_KEY="),
         (f"{SERVERS}\n[Keys]\nLICENSE_ACCESS_KEY={KEY}", "not in the same section"),
