@@ -13,6 +13,7 @@ from palclient.licenses.file.joining import make_too_large_error
 from palclient.licenses.file.lexer import SIZE_LIMIT_BYTES
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.file.server_lines import VendorLine
 from palclient.licenses.options.reader import is_options_text
 from palclient.licenses.validation import FileDiagnostic
 from palclient.text.diagnostics import Diagnostic
@@ -247,12 +248,12 @@ def _list_misplaced_options(licenses: Sequence[LicenseFile], options_path: str |
             if not vendor.path:
                 continue
             path = Path(file.path or "").parent / vendor.path
-            if _is_unlike_daemon(path, vendor.name) and not _is_same_file_as_any(path, used_paths):
+            if _is_unlike_daemon(path, vendor) and not _is_same_file_as_any(path, used_paths):
                 paths.append(str(path))
     return paths
 
 
-def _is_unlike_daemon(path: Path, vendor_name: str) -> bool:
+def _is_unlike_daemon(path: Path, vendor: VendorLine) -> bool:
     """Return whether a path cannot be a vendor daemon or its directory. Opens no file.
 
     The path may be meant for another machine or operating system, so its name is checked first.
@@ -262,10 +263,13 @@ def _is_unlike_daemon(path: Path, vendor_name: str) -> bool:
     suffix = portable_path.suffix.lower()
     if suffix in _TEXT_SUFFIXES:
         return not _is_directory(path)
-    # The executable bit says nothing on Windows and on shares, and unpacking can clear it.
-    is_named_after_vendor = re.fullmatch(rf"{re.escape(vendor_name.lower())}d?[-_.v0-9]*", name)
-    is_daemon_name = is_named_after_vendor or name == "lmgrd" or suffix in _PROGRAM_SUFFIXES
-    return not is_daemon_name and os.path.isfile(path)  # noqa: PTH113 - Path.is_file can raise
+    is_daemon = vendor.options or name == "lmgrd" or suffix in _PROGRAM_SUFFIXES
+    if is_daemon or not os.path.isfile(path):  # noqa: PTH113 - Path.is_file can raise
+        return False
+    # The executable bit is only a hint: Windows and shares always set it, and unpacking can clear
+    # it. It tells a daemon such as acme_x64 from an options file such as acme_users.
+    daemon_ending = r"(?!.*(opt|rule)).*" if os.access(path, os.X_OK) else r"d?[-_.v0-9]*"
+    return not re.fullmatch(re.escape(vendor.name.lower()) + daemon_ending, name)
 
 
 def _list_misnamed_options(expected: Path, known_paths: Sequence[str]) -> list[Path]:
