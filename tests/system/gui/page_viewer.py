@@ -139,6 +139,19 @@ class QtViewer:
         """Return whether part of the page is out of view."""
         return self.view._window._scroll_area.verticalScrollBar().maximum() > 0
 
+    def focus_table(self):
+        """Give the table the keyboard focus."""
+        self.view._window._table.setFocus()
+
+    def press_page_down(self):
+        """Press PageDown, and return the scroll positions of the page and of its table."""
+        binding = self._widgets.__name__.partition(".")[0]
+        qt_test = importlib.import_module(f"{binding}.QtTest").QTest
+        window = self.view._window
+        qt_test.qWaitForWindowActive(window.dialog)
+        qt_test.keyClick(window.dialog.focusWidget(), window._qt.Key.Key_PageDown)
+        return [area.verticalScrollBar().value() for area in (window._scroll_area, window._table)]
+
     def list_clipped_texts(self):
         """Return the text of each button and row label or value that is cut off."""
         window = self.view._window

@@ -106,6 +106,22 @@ def test_window_frame_does_not_count_as_growth(toolkit, tmp_path):
         assert evaluate("viewer.measure()")[0] in range(700, 710)
 
 
+@pytest.mark.parametrize("toolkit", ["PySide6"], indirect=True)
+def test_page_down_scrolls_page_unless_table_has_focus(toolkit, tmp_path):
+    screen = screen_with_window_manager(tmp_path, NETBOOK_SIZE)
+    with open_viewer(screen, toolkit, font_size=14) as evaluate:
+        evaluate("draw(replace(LONG_NOTE, holders=QUEUE.holders * 4))")
+        evaluate("viewer.focus(CANCEL)")
+        page_position, table_position = evaluate("viewer.press_page_down()")
+        assert page_position > 0
+        assert table_position == 0
+
+        evaluate("viewer.focus_table()")
+        evaluate("viewer.press_page_down()")
+        _, table_position = evaluate("viewer.press_page_down()")
+        assert table_position > 0
+
+
 @qt6_and_qt5
 def test_long_labels_are_shown_whole_and_long_url_fits_on_screen(toolkit, tmp_path):
     screen = screen_with_window_manager(tmp_path, LAPTOP_SIZE)
