@@ -246,9 +246,11 @@ test-lowest: $(UV)
 	    requirements/dev.in -o build/lowest.txt
 	@$(TEST_WITH)-lowest REQUIREMENTS=build/lowest.txt
 
+# With --universal, a version limit for one platform would hold back the others too.
 test-newest: $(UV)
 	@mkdir -p build
-	$(RESOLVE) --upgrade --all-extras pyproject.toml requirements/dev.in -o build/newest.txt
+	$(subst --universal,,$(RESOLVE)) --upgrade --all-extras pyproject.toml requirements/dev.in \
+	    -o build/newest.txt
 	@$(TEST_WITH)-newest REQUIREMENTS=build/newest.txt
 
 # Accepts commands or paths: PYTHONS=/path/to/python3.14. pyenv's shims fail for versions that are
