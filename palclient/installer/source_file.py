@@ -35,12 +35,12 @@ _SPELLINGS = {
     SERVERS.key: ("SERVERNAME", "PALCLIENTSERVERNAME"),
     ACCESS_KEY.key: ("LICENSEACCESSKEY", "ACCESSKEY", "PALCLIENTACCESSKEY"),
 }
-# A line that is not a comment, a header or a setting.
-_BARE_VALUE = r"(?i)(?![\[;#]|//|rem\s)[^=]+"
-# A blank setting of the application. Base64 can end in "=" too, but has digits throughout.
-_BLANK_SETTING = r"[A-Za-z_.-]{1,32}\d*[A-Za-z_.-]{0,16}=$"
-# An access key, or its end: a single word that is not a comment, a header, a setting or a ruler.
-_KEY_FRAGMENT = rf"(?a)(?![\[;#]|//|{_BLANK_SETTING}|[\W_]+$)[!-<>-~]+=*"
+_NO_VALUE = r"[\[;#]|//|rem(\s|$)|[\W_]*$"  # A header, a comment, a ruler or an empty line.
+_BARE_VALUE = rf"(?i)(?!{_NO_VALUE})[^=]+"
+# Base64 can end in "=" too, but usually has digits in several places.
+_BLANK_SETTING = r"[a-z_.-]{0,32}\d*[a-z_.-]{0,16}=$"
+# A value without spaces, such as an access key or its end.
+_SINGLE_WORD = rf"(?ai)(?!{_NO_VALUE}|{_BLANK_SETTING})([!-<>-~]+|[\w+/-]+==?)"
 
 
 class GivenValue(Value):
@@ -137,13 +137,15 @@ def _find_wrapped_values(document: IniDocument) -> Iterator[IniWarning]:
     """Yield blank settings whose value follows below, and an access key that continues there."""
     lines = [line.strip(WHITESPACE) for line in LINE_END.split(f"{document.text}\n")]
     for entry in filter(None, map(document.find, KEYS)):
-        # An empty line ends a value, but only once that has begun.
-        next_line = (
-            lines[entry.line] if entry.value else next(filter(None, lines[entry.line :]), "")
-        )
-        is_wrapped = not entry.value and re.fullmatch(_BARE_VALUE, next_line)
-        is_key = entry.key.upper() == ACCESS_KEY.key
-        if is_wrapped or (is_key and re.fullmatch(_KEY_FRAGMENT, next_line)):
+        next_line = lines[entry.line]
+        if entry.value:
+            is_key = entry.key.upper() == ACCESS_KEY.key
+            is_wrapped = is_key and re.fullmatch(_SINGLE_WORD, next_line)
+        else:
+            next_text = next(filter(None, lines[entry.line :]), "")
+            is_word_below = re.fullmatch(_SINGLE_WORD, next_text)
+            is_wrapped = is_word_below or re.fullmatch(_BARE_VALUE, next_line)
+        if is_wrapped:
             yield _make_problem(entry.line, entry.key, "its value continues on the next line")
 
 

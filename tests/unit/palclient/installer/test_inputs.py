@@ -83,6 +83,14 @@ def test_other_line_below_key_is_not_taken_for_its_end(site, line):
     assert site.get("LICENSE_ACCESS_KEY") == KEY
 
 
+@pytest.mark.parametrize(
+    "line", ["-----", "REM", "Recent\\File1=", "3DView=", "\n*** Display ***", "\nTheme: dark"]
+)
+def test_other_line_below_blank_setting_is_not_taken_for_its_value(site, line):
+    site.install(source=f"{SERVERS}\nLICENSE_ACCESS_KEY=\n{line}")
+    assert (site.get("SERVERNAME"), site.get("LICENSE_ACCESS_KEY")) == (NEW, None)
+
+
 def test_property_supplies_servername_that_source_omits(site):
     site.install(SERVERS, source=f"[Window]\nSize=3\n[Büro]\nLICENSE_ACCESS_KEY={KEY}".encode())
     assert site.config.access_key.header[1] == f"Bearer {KEY}"
