@@ -27,6 +27,8 @@ MAX_MISNAMED = 10  # the number of misnamed options files to report per vendor
 _NO_RULES_PREFIX = "No access rules are in effect: "
 _TEXT_SUFFIXES = frozenset({".opt", ".opts", ".options", ".txt", ".dat", ".cfg", ".conf", ".ini"})
 _PROGRAM_SUFFIXES = frozenset({".exe", ".bat", ".bin", ".sh"})
+# What follows the vendor in a daemon's name, such as a version or a platform: acmed, acme-11.2_x64.
+_DAEMON_ENDING = r"([-_.0-9dvx]|aarch|amd|arm|daemon|i[36]?86|linux|lm|lsb|mac|win)*"
 
 
 def read_licenses(paths: Iterable[str | os.PathLike[str]]) -> list[LicenseFile]:
@@ -263,13 +265,11 @@ def _is_unlike_daemon(path: Path, vendor: VendorLine) -> bool:
     suffix = portable_path.suffix.lower()
     if suffix in _TEXT_SUFFIXES:
         return not _is_directory(path)
-    is_daemon = vendor.options or name == "lmgrd" or suffix in _PROGRAM_SUFFIXES
-    if is_daemon or not os.path.isfile(path):  # noqa: PTH113 - Path.is_file can raise
+    # The executable bit says nothing on Windows and on shares, and unpacking can clear it.
+    is_named_after_vendor = re.fullmatch(re.escape(vendor.name.lower()) + _DAEMON_ENDING, name)
+    if vendor.options or is_named_after_vendor or name == "lmgrd" or suffix in _PROGRAM_SUFFIXES:
         return False
-    # The executable bit is only a hint: Windows and shares always set it, and unpacking can clear
-    # it. It tells a daemon such as acme_x64 from an options file such as acme_users.
-    daemon_ending = r"(?!.*(opt|rule)).*" if os.access(path, os.X_OK) else r"d?[-_.v0-9]*"
-    return not re.fullmatch(re.escape(vendor.name.lower()) + daemon_ending, name)
+    return os.path.isfile(path)  # noqa: PTH113 - Path.is_file can raise
 
 
 def _list_misnamed_options(expected: Path, known_paths: Sequence[str]) -> list[Path]:

@@ -1,7 +1,5 @@
 """An options file in the daemon's place on a VENDOR line causes a warning, and is not used."""
 
-import os
-
 import pytest
 
 from palclient.licenses.site_files import explain_ignored_options, find_options_file, read_licenses
@@ -25,6 +23,7 @@ def list_warnings(directory, vendor_line):
         ("VENDOR acme lab.opt", "lab.opt"),
         ("VENDOR acme rules", "rules"),
         ("VENDOR acme acme_options", "acme_options"),
+        ("VENDOR acme acme_users", "acme_users"),
         ("VENDOR acme acme.rules", "acme.rules"),
     ],
 )
@@ -35,16 +34,6 @@ def test_options_file_in_daemons_place_causes_one_warning(tmp_path, vendor_line,
     (warning,) = list_warnings(tmp_path, vendor_line)
     assert warning.startswith(f"No access rules are in effect: {name} is not read")
     assert "write OPTIONS=" in warning
-
-
-@pytest.mark.skipif(os.name == "nt", reason="POSIX only: the executable bit")
-@pytest.mark.parametrize(
-    "name, mode, count",
-    [("acme_x64", 0o755, 0), ("acme.linux", 0o755, 0), ("acme_users", 0o644, 1)],
-)
-def test_executable_bit_decides_if_name_only_begins_with_vendor(tmp_path, name, mode, count):
-    (tmp_path / name).touch(mode=mode)
-    assert len(list_warnings(tmp_path, f"VENDOR acme {name}")) == count
 
 
 def test_misplaced_file_is_reported_beside_options_file_in_use(tmp_path):
@@ -64,6 +53,8 @@ def test_options_file_in_use_causes_no_warning(tmp_path, fields):
     [
         "acme",
         "acme_v11.16",
+        "acme_x64",
+        "acme.linux",
         "run.exe",
         "licd OPTIONS=site.rules",
         "daemons.dat",
@@ -73,7 +64,7 @@ def test_options_file_in_use_causes_no_warning(tmp_path, fields):
     ],
 )
 def test_daemon_or_its_directory_causes_no_warning(tmp_path, path):
-    for name in ("acme", "acme_v11.16", "run.exe", "licd", "site.rules"):
+    for name in ("acme", "acme_v11.16", "acme_x64", "acme.linux", "run.exe", "licd", "site.rules"):
         (tmp_path / name).touch(mode=0o644)  # Unpacking can clear a daemon's executable bit.
     (tmp_path / "daemons.dat").mkdir()
     assert list_warnings(tmp_path, f"VENDOR acme {path}") == []
