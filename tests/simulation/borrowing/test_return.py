@@ -126,6 +126,16 @@ def test_error_says_that_seat_is_unusable_after_return_may_have_arrived(borrower
     assert "return is not confirmed" in borrower.start_client().borrowed()[0].problem
 
 
+def test_error_does_not_mention_offline_use_if_borrow_was_never_confirmed(borrower):
+    borrower.fail_with_fault(
+        "drop-responses", borrower.start_client().borrow, feature="F", for_s=HOUR_S
+    )
+    borrower.set_network_fault("drop-responses")
+    with pytest.raises(TriadUnavailable) as exc_info:
+        borrower.start_client().return_borrowed("F", timeout=1)
+    assert "no longer be used offline" not in exc_info.value.advice
+
+
 def test_offline_return_succeeds_only_after_seat_expires(borrower):
     borrower.start_client().borrow("F", for_s=HOUR_S)
     borrower.set_network_fault("offline")

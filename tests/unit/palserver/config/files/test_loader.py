@@ -188,6 +188,15 @@ def test_empty_or_misnamed_options_file_causes_warning(config_dir, texts, messag
     assert message in warning
 
 
+@pytest.mark.parametrize("names", [["lab.opt"], ["lab.opt", "acme.opt"]])
+def test_options_file_in_daemons_place_gets_only_its_own_advice(config_dir, names):
+    config_dir.write_license(servers=f"{LOCAL_SERVER}\nVENDOR beta lab.opt")
+    for name in names:
+        config_dir.write(name, "# none")
+    (warning,) = alert_texts(config_dir.load(), "options")
+    assert warning.endswith("write OPTIONS= before its path. Otherwise, remove that path.")
+
+
 def test_file_of_repeated_flag_causes_warning(config_dir):
     (warning,) = alert_texts(config_dir.load(overridden=(("--options", Path("old.opt")),)), "flags")
     assert "old.opt" in warning
