@@ -36,10 +36,11 @@ _SPELLINGS = {
     ACCESS_KEY.key: ("LICENSEACCESSKEY", "ACCESSKEY", "PALCLIENTACCESSKEY"),
 }
 _NO_VALUE = r"[\[;#]|//|rem(\s|$)|[\W_]*$"  # A header, a comment, a ruler or an empty line.
+# A line with a value, but no key.
 _BARE_VALUE = rf"(?i)(?!{_NO_VALUE})[^=]+"
 # Base64 can end in "=" too, but usually has digits in several places.
 _BLANK_SETTING = r"[a-z_.-]{0,32}\d*[a-z_.-]{0,16}=$"
-# A value without spaces, such as an access key or its end.
+# An access key, its end, or another value in visible ASCII, with "=" only as Base64's padding.
 _SINGLE_WORD = rf"(?ai)(?!{_NO_VALUE}|{_BLANK_SETTING})([!-<>-~]+|[\w+/-]+==?)"
 
 
