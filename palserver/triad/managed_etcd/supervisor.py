@@ -19,6 +19,7 @@ import logging
 import os
 import re
 import shutil
+import signal
 import socket
 import ssl
 import subprocess
@@ -432,6 +433,21 @@ class EtcdSupervisor:
         process.kill()
         with process:  # Closes the pipe, and waits for the exit.
             self._process = None
+        if os.getpid() == 1:
+            await asyncio.to_thread(_reap_process_group, process.pid)
+
+
+def _reap_process_group(group_id: int) -> None:
+    """Kill and reap what is left of etcd's process group. Call this after reaping etcd itself.
+
+    As a container's init process, the server inherits the shell that watches the pipe, and the
+    children of a wrapper script. They would otherwise remain as zombies.
+    """
+    if sys.platform != "win32":
+        with suppress(ProcessLookupError, ChildProcessError):
+            os.killpg(group_id, signal.SIGKILL)
+            while True:  # Raises ChildProcessError once the group is empty.
+                os.waitpid(-group_id, 0)
 
 
 def _write_if_changed(path: Path, content: bytes) -> Path:
