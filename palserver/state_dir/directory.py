@@ -153,7 +153,9 @@ def lock_state_dir(state_dir: Path) -> Iterator[None]:
         create_state_dir(state_dir)
         # A non-empty directory may be shared, so keep its permissions. Our files stay private.
         if not any(state_dir.iterdir()) and os.access(state_dir, os.W_OK):
-            make_private(state_dir)
+            # Only the owner may do this, and a container's volume often belongs to root.
+            with suppress(PermissionError):
+                make_private(state_dir)
         lock = open(state_dir / "lock", "ab", opener=open_private)  # noqa: SIM115
     except OSError as error:
         raise ConfigError(

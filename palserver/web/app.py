@@ -21,7 +21,7 @@ from palserver.node.node import LicenseServerNode
 from palserver.state_dir.admin_channel import CommandHandler
 from palserver.web.body_io import send_response
 from palserver.web.fair_queue import Priority
-from palserver.web.metrics import MetricsSnapshot, NodeMetricsCollector
+from palserver.web.metrics import MetricsSnapshot, NodeMetricsCollector, is_healthy
 from palserver.web.protocol import OVERLOADED, LicenseApiEndpoint, encode_outcome
 from palserver.web.scheduler import RequestScheduler
 
@@ -40,7 +40,7 @@ def create_app(
 
     async def health(_: Request) -> Response:
         state = node.health()
-        return JSONResponse({"state": state}, 200 if state in {"master", "standby"} else 503)
+        return JSONResponse({"state": state}, 200 if is_healthy(state) else 503)
 
     async def metrics(request: Request) -> Response:
         encode, media_type = choose_encoder(request.headers.get("accept", ""))

@@ -12,6 +12,11 @@ from palserver.node.node import LicenseServerNode
 from palserver.web.scheduler import RequestScheduler
 
 
+def is_healthy(health: str) -> bool:
+    """Return whether ``/healthz`` and its gauge pass this result of `LicenseServerNode.health`."""
+    return health in {"master", "standby"}
+
+
 class NodeMetricsCollector(Collector):
     """Reads the node's current state on each scrape, from its event loop."""
 
@@ -67,6 +72,9 @@ class NodeMetricsCollector(Collector):
             yield CounterMetricFamily(
                 "palserver_relayed_requests", "Requests that this server has relayed.", requests
             )
+        yield GaugeMetricFamily(
+            "palserver_healthy", "1 if /healthz returns 200.", int(is_healthy(node.health()))
+        )
         yield GaugeMetricFamily("palserver_warnings", "Active warnings.", len(node.alerts()))
         yield GaugeMetricFamily("palserver_master", "1 on the master.", int(bool(node.master)))
         role_labels = {"role": node.files.role.value, "state": node.state()}

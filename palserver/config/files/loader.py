@@ -51,6 +51,7 @@ from palserver.config.files.tls import (
     load_certificate,
     summarize_chain,
 )
+from palserver.config.host.container import advise_container_address
 from palserver.config.host.machine import (
     choose_wildcard_address,
     find_local_server_line,
@@ -367,12 +368,16 @@ def _get_rejection_advice(
     rejection: license_check.LicenseRejection, license_file: LicenseFile
 ) -> str:
     """Return advice for a license that this machine is not allowed to serve."""
+    advice = _ADVICE_BY_CODE.get(rejection.code, "")
+    if rejection.code != license_check.WRONG_HOST:
+        return advice
     # The publisher needs the new server's public key as well as its host ID.
-    if rejection.code == license_check.WRONG_HOST and any(
-        server.key for server in license_file.servers
-    ):
-        return _LICENSE_REQUEST_ADVICE
-    return _ADVICE_BY_CODE.get(rejection.code, "")
+    if any(server.key for server in license_file.servers):
+        advice = _LICENSE_REQUEST_ADVICE
+    # This comes first, because a new license would fail too once the container is recreated.
+    if container_advice := advise_container_address(license_file):
+        return f"{container_advice}\nOutside a container: {advice}"
+    return advice
 
 
 def fill_derived_settings(settings: Settings, files: LoadedConfigFiles) -> Settings:

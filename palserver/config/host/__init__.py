@@ -3,6 +3,7 @@
 Modules:
 
     machine          finding the local SERVER line, and opening its sockets
+    container        advice for a container that does not have the licensed MAC address
     address_monitor  addresses that are assigned after startup
     license_lock     preventing a second server from using the same license
 """

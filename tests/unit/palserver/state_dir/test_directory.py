@@ -114,6 +114,15 @@ def test_existing_directory_is_made_private_only_if_empty_and_writable(
         assert is_private(tmp_path) is (is_empty and is_writable)
 
 
+@needs_posix("file modes")
+def test_empty_writable_directory_of_another_owner_is_used_with_private_files(tmp_path):
+    """A container's volume often belongs to root, and only its owner may change its mode."""
+    tmp_path.chmod(0o775)
+    refusal = PermissionError(errno.EPERM, "Operation not permitted")
+    with patch("os.chmod", side_effect=refusal), lock_state_dir(tmp_path):
+        assert is_private(tmp_path / "lock")
+
+
 def test_locked_directory_cannot_be_locked_again(tmp_path):
     with (
         lock_state_dir(tmp_path),

@@ -18,19 +18,26 @@ def server(tmp_path):
         yield server.start()
 
 
-def scrape(server, rejected_count=0):
-    """Request /metrics, and return the server's samples by name and labels, without the prefix."""
+def get(server, path, rejected_count=0):
+    """Send a GET request to the server's web application, and return the response."""
 
     async def request():
         scheduler = RequestScheduler(lambda: False, write_cost_s=0.0)
         scheduler.rejected_count = rejected_count
         transport = httpx.ASGITransport(create_app(server.node, scheduler, server.admin.execute))
         response = await transport.handle_async_request(
-            httpx.Request("GET", "http://localhost/metrics")
+            httpx.Request("GET", f"http://localhost{path}")
         )
-        return (await response.aread()).decode().splitlines()
+        await response.aread()
+        return response
 
-    samples = [line.split() for line in server.run(request()) if line.startswith("palserver_")]
+    return server.run(request())
+
+
+def scrape(server, rejected_count=0):
+    """Request /metrics, and return the server's samples by name and labels, without the prefix."""
+    lines = get(server, "/metrics", rejected_count).text.splitlines()
+    samples = [line.split() for line in lines if line.startswith("palserver_")]
     return {name.removeprefix("palserver_"): float(value) for name, value in samples}
 
 
@@ -52,6 +59,15 @@ def test_master_reports_seats_denials_and_state(server):
     assert metrics["master"] == 1
     assert 'role_info{role="primary",state="master"}' in metrics
     assert not [name for name in metrics if name.startswith(("certificate", "relayed"))]
+
+
+def test_healthy_gauge_is_one_exactly_when_health_check_passes(server, monkeypatch):
+    passing = ["master", "standby"]
+    failing = ["starting", "electing", "read_only", "unlicensed", "certificate_expired"]
+    for state in passing + failing:
+        monkeypatch.setattr(server.node, "health", lambda state=state: state)
+        result = (get(server, "/healthz").status_code, scrape(server)["healthy"])
+        assert result == ((200, 1) if state in passing else (503, 0)), state
 
 
 def test_license_expiry_is_next_one_or_else_last_one(server):
