@@ -4,6 +4,9 @@ The *record* is a line in the INI file with a digest of each value that an insta
 value that equals its record is an old input, so a later change to the file is kept. Settings are
 compared one by one, except after a redirect: the old input's certificate and key are meant for the
 old servers, so none of it applies.
+
+A file without a record takes the access key, the CA file and TLS=yes of an input for its servers.
+An input cannot be told from an outdated one there, but one that is ignored would never apply.
 """
 
 from __future__ import annotations
@@ -13,13 +16,15 @@ from collections.abc import Mapping
 from enum import Enum
 from hashlib import sha256
 
-from palclient.connection_settings import CA_FILE, SERVERS, TLS
+from palclient.connection_settings import CA_FILE, PROXY, SERVERS, TLS
 from palclient.values import Value
 
 RECORD_KEY = "LICENSE_INSTALLER_HASHES"
 _RECORD_ENTRY = r"(?ai)\s*([\w.-]+):([!-~]*)\s*"
 _DIGEST = r"[0-9a-f]{8}"
 _RECORDED_NAMES = frozenset({"servername", "tls", "cafile", "proxy", "license_access_key"})
+# In place of SERVERNAME's digest: the file had its own servers, and no input has named any yet.
+_UNKNOWN_SERVERS = "00000000"
 
 
 class Reason(Enum):
@@ -30,6 +35,7 @@ class Reason(Enum):
     CA_FILE_NEEDS_TLS = "a CA certificate requires it"
     CA_FILE_OBSOLETE = "the input does not use this certificate"
     SAME_VALUE = "the file already has this value"
+    CA_FILE_SUFFICIENT = "it has all of the input's certificates"
     NOT_GIVEN = "the input does not set it"
     OLD_INPUT = "the input is the same as in an earlier installation"
     REDIRECTED = "the input is for the same servers as before, but the file names others"
@@ -48,11 +54,19 @@ class TargetState(Value):
         values: The values that are not blank, by key. Valid ones are normalized like the input's.
         unusable: The keys whose value is invalid, or names a CA file that does not exist.
         record: The digests by lowercase key, or None if the record is missing or damaged.
+        has_given_certificates: Whether its CA file has all of the input's certificates. This is
+            only determined if there is no record.
     """
 
     values: Mapping[str, str]
     unusable: frozenset[str]
     record: Mapping[str, str] | None
+    has_given_certificates: bool = False
+
+    @property
+    def has_valid_servers(self) -> bool:
+        """Whether a client accepts the file's SERVERNAME."""
+        return SERVERS.key in self.values and SERVERS.key not in self.unusable
 
 
 class Decision(Value):
@@ -100,17 +114,18 @@ def format_record(record: Mapping[str, str]) -> str:
 
 def decide(given: Mapping[str, str], target: TargetState) -> Decision:
     """Decide how a validated input changes a file. A given CAFILE is the name of its copy."""
-    record = dict(_adopt_settings(given, target) if target.record is None else target.record)
-    names_other_servers = SERVERS.key in given and not _has_value(target, SERVERS.key, given)
-    has_valid_servers = SERVERS.key in target.values and SERVERS.key not in target.unusable
+    record = _complete_record(given, target)
     is_redirected = (
-        names_other_servers and has_valid_servers and _is_recorded(record, SERVERS.key, given)
+        _names_other_servers(given, target)
+        and target.has_valid_servers
+        and _is_recorded(record, SERVERS.key, given)
     )
     writes: dict[str, str] = {}
     if is_redirected:
-        reasons = dict.fromkeys(given, Reason.REDIRECTED if target.record else Reason.NO_RECORD)
+        was_recorded = record == target.record
+        reasons = dict.fromkeys(given, Reason.REDIRECTED if was_recorded else Reason.NO_RECORD)
     else:
-        has_new_servers = names_other_servers or SERVERS.key in target.unusable
+        has_new_servers = _names_other_servers(given, target) or SERVERS.key in target.unusable
         writes, reasons = _choose_writes(given, target, record, has_new_servers=has_new_servers)
         record |= _make_record({**given, **writes})
 
@@ -126,13 +141,31 @@ def decide(given: Mapping[str, str], target: TargetState) -> Decision:
     return Decision(before=target, changes=changes, record=record, reasons=reasons)
 
 
+def _complete_record(given: Mapping[str, str], target: TargetState) -> dict[str, str]:
+    """Return the record, with the given values that count as recorded although they are not."""
+    if target.record is None:
+        return _adopt_settings(given, target)
+    record = dict(target.record)
+    # A record without this entry belongs to a file that had no servers, so any input moves it.
+    if SERVERS.key in given and record.get(SERVERS.key.lower()) == _UNKNOWN_SERVERS:
+        record |= _make_record({SERVERS.key: given[SERVERS.key]})
+    return record
+
+
 def _adopt_settings(given: Mapping[str, str], target: TargetState) -> dict[str, str]:
-    """Make up a record under which a file that no installer has written keeps its values."""
-    present = target.values.keys() - target.unusable
-    # A CA file turns TLS on without a TLS line, and writing TLS=no would blank it.
-    if CA_FILE.key in present and given.get(TLS.key) == "no":
-        present.add(TLS.key)
-    return _make_record({key: value for key, value in given.items() if key in present})
+    """Make up a record for a file without one. The file keeps the settings that are recorded."""
+    usable = target.values.keys() - target.unusable
+    kept = usable & {SERVERS.key, PROXY.key}
+    # A CA file turns TLS on without a TLS line, even if this account cannot reach it.
+    if given.get(TLS.key) == "no" and (TLS.key in usable or CA_FILE.key in target.values):
+        kept.add(TLS.key)
+    # The site may renew that file centrally, which a copy would not follow.
+    if target.has_given_certificates and not _names_other_servers(given, target):
+        kept.add(CA_FILE.key)
+    record = _make_record({key: value for key, value in given.items() if key in kept})
+    if target.has_valid_servers:
+        record.setdefault(SERVERS.key.lower(), _UNKNOWN_SERVERS)
+    return record
 
 
 def _choose_writes(
@@ -149,6 +182,8 @@ def _choose_writes(
         if has_new_servers or not _is_recorded(record, key, given)
     }
     reasons = dict.fromkeys(given, Reason.OLD_INPUT if target.record else Reason.NO_RECORD)
+    if target.has_given_certificates:
+        reasons[CA_FILE.key] = Reason.CA_FILE_SUFFICIENT
     reasons |= dict.fromkeys(writes, Reason.NEW_SERVERS if has_new_servers else Reason.NEW_VALUE)
     if CA_FILE.key in writes:
         writes[TLS.key] = "yes"
@@ -170,6 +205,10 @@ def _make_record(values: Mapping[str, str]) -> dict[str, str]:
 def _is_recorded(record: Mapping[str, str], key: str, values: Mapping[str, str]) -> bool:
     """Return whether ``values[key]`` is what an earlier installation was given."""
     return _make_record({key: values[key]}).items() <= record.items()
+
+
+def _names_other_servers(given: Mapping[str, str], target: TargetState) -> bool:
+    return SERVERS.key in given and not _has_value(target, SERVERS.key, given)
 
 
 def _has_value(target: TargetState, key: str, values: Mapping[str, str]) -> bool:

@@ -48,11 +48,13 @@ class InstallerInput(Value):
     Attributes:
         settings: The normalized values by key. CAFILE is the name for the certificate's copy.
         certificate: The content of the CA file, if one is given.
+        certificate_path: The path of that file.
         notes: Lines for the log that say where the settings come from.
     """
 
     settings: Mapping[str, str] = field(repr=False)
     certificate: bytes = field(repr=False)
+    certificate_path: Path | None
     notes: tuple[str, ...]
 
 
@@ -88,12 +90,19 @@ def read_input(arguments: Iterable[str]) -> InstallerInput:
             raise ConfigError("TLS=no contradicts CAFILE.", advice="Omit one of these properties.")
         settings.pop(CA_FILE.key, None)
     certificate = b""
+    certificate_path = None
     if CA_FILE.key in settings:
         directory = Path() if source is None else source.parent
-        certificate = _read_certificate(directory / settings[CA_FILE.key])
+        certificate_path = directory / settings[CA_FILE.key]
+        certificate = _read_certificate(certificate_path)
         settings[CA_FILE.key] = f"license-ca-{make_digest(certificate)}.pem"
         settings[TLS.key] = "yes"
-    return InstallerInput(settings=settings, certificate=certificate, notes=tuple(notes))
+    return InstallerInput(
+        settings=settings,
+        certificate=certificate,
+        certificate_path=certificate_path,
+        notes=tuple(notes),
+    )
 
 
 def _parse_arguments(arguments: Iterable[str]) -> tuple[Path | None, dict[str, GivenValue]]:

@@ -35,6 +35,10 @@ def describe_decision(decision: Decision) -> list[str]:
         elif reason is Reason.SAME_VALUE:
             verb = "Unchanged"
         lines.append(f"{verb} {key} {_describe_value(key, decision)}: {reason.value}.")
+    before = decision.before
+    # A value that names no file is never quoted, because it may contain a secret.
+    if CA_FILE.key in (decision.changes.keys() & before.values.keys()) - before.unusable:
+        lines.append(f"The previous CAFILE was {before.values[CA_FILE.key]}.")
     if _OVERRULED_INPUT.intersection(decision.reasons.values()):
         lines.append(_APPLY_ADVICE)
     return lines

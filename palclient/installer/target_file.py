@@ -5,10 +5,11 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from pathlib import Path
+from ssl import PROTOCOL_TLS_CLIENT, SSLContext
 
 from palclient.atomic_write import TargetRemovedError, create_file, ensure_writable, replace_file
 from palclient.config.skipped_files import read_if_zero_filled
-from palclient.connection_settings import CA_FILE, PROXY, SERVERS, TLS
+from palclient.connection_settings import ACCESS_KEY, CA_FILE, PROXY, SERVERS, TLS
 from palclient.errors import ConfigError, explain
 from palclient.formats.ini import IniDocument, IniEntry, read_ini
 from palclient.formats.ini_edit import plan_insertion, protect_quotes, set_value
@@ -22,11 +23,14 @@ from palclient.installer.decision import (
 )
 from palclient.installer.inputs import InstallerInput, normalize_value
 from palclient.installer.source_file import KEYS, GivenValue
+from palclient.text.pem import load_ca_file
 from palclient.user_settings import SECTION, back_up_damaged_file
 
 # A client reads these from any section. It does the same for PROXY, but outside SERVERNAME's
 # section that may be the application's own key, which must not be overwritten.
 _KEYS_IN_ANY_SECTION = (TLS.key, CA_FILE.key)
+# Only in these does a client ignore a no-break space, or spaces inside quotes.
+_TRIMMED_KEYS = (PROXY.key, ACCESS_KEY.key)
 
 
 def update_target(path: Path, installer_input: InstallerInput) -> tuple[Decision, list[str]]:
@@ -43,7 +47,7 @@ def update_target(path: Path, installer_input: InstallerInput) -> tuple[Decision
     document = _ensure_servername_line(original)
     _reject_hidden_proxy(path, document, installer_input.settings.get(PROXY.key))
 
-    decision = decide(installer_input.settings, _read_state(path, document))
+    decision = decide(installer_input.settings, _read_state(path, document, installer_input))
     content = _edit(path, document, decision)
     if exists and decision.changes:
         ensure_writable(str(path))
@@ -91,12 +95,15 @@ def _reject_hidden_proxy(path: Path, document: IniDocument, proxy: str | None) -
         )
 
 
-def _read_state(path: Path, document: IniDocument) -> TargetState:
+def _read_state(path: Path, document: IniDocument, installer_input: InstallerInput) -> TargetState:
     values = {}
     unusable = set()
     for key in KEYS:
         entry = _find_entry(document, key)
-        if entry is None or not (text := entry.value.strip()):
+        text = "" if entry is None else entry.value
+        if key in _TRIMMED_KEYS or (key == SERVERS.key and text.isspace()):
+            text = text.strip()
+        if not text:
             continue
         try:
             values[key] = normalize_value(key, GivenValue(text=text, origin=str(path)))
@@ -108,7 +115,33 @@ def _read_state(path: Path, document: IniDocument) -> TargetState:
         unusable.add(CA_FILE.key)
     record_entry = _find_entry(document, RECORD_KEY)
     record = None if record_entry is None else parse_record(record_entry.value)
-    return TargetState(values=values, unusable=frozenset(unusable), record=record)
+    has_given_certificates = (
+        record is None
+        and installer_input.certificate_path is not None
+        and CA_FILE.key in values.keys() - unusable
+        and _contains_certificates(
+            path.parent / values[CA_FILE.key], installer_input.certificate_path
+        )
+    )
+    return TargetState(
+        values=values,
+        unusable=frozenset(unusable),
+        record=record,
+        has_given_certificates=has_given_certificates,
+    )
+
+
+def _contains_certificates(ca_file: Path, other: Path) -> bool:
+    """Return whether a client can load a CA file, and it has every certificate of the other."""
+    context = SSLContext(PROTOCOL_TLS_CLIENT)
+    try:
+        load_ca_file(str(ca_file), context.load_verify_locations)
+    except ConfigError:
+        return False
+    count = context.cert_store_stats()["x509"]
+    # The store ignores duplicates, in whichever format they come.
+    load_ca_file(str(other), context.load_verify_locations)
+    return context.cert_store_stats()["x509"] == count
 
 
 def _edit(path: Path, document: IniDocument, decision: Decision) -> bytes:

@@ -1,14 +1,20 @@
-"""The last release without `palclient.installer` can read and redirect the files that it writes."""
+"""Earlier releases can use the files that `palclient.installer` writes, and it can use theirs."""
 
 import json
 
-from tests.support.installation import KEY, NEW, OLD, Installation
+import pytest
+
+from tests.support.installation import KEY, NEW, OLD, OTHER_KEY, Installation, digest
 from tests.support.releases import release_source
 
 
-def test_release_reads_record_without_warning_and_its_redirect_is_kept(tmp_path):
+@pytest.fixture
+def site(tmp_path):
+    return Installation(tmp_path)
+
+
+def test_release_reads_record_without_warning_and_its_redirect_is_kept(site, tmp_path):
     release = release_source("62e85c7b")
-    site = Installation(tmp_path)
     source = f"SERVERNAME={OLD}\nCAFILE=old.pem\nPROXY=none\nLICENSE_ACCESS_KEY={KEY}"
     site.install(source=source)
     report = json.loads(release.run("command", "config", "--ini", site.target, "--json"))
@@ -19,3 +25,50 @@ def test_release_reads_record_without_warning_and_its_redirect_is_kept(tmp_path)
     release.run("command", "redirect", site.target.parent, *options)
     site.install(source=source)
     assert site.target.read_bytes() == expected
+
+
+def install_with_first_release(site, source):
+    """Run the installer of 0.14.0, the first release that has one."""
+    site.source.write_text(f"[License]\n{source}\n")
+    release_source("92e5326c").run("installer", site.target, site.source)
+
+
+@pytest.mark.parametrize("target", [None, f"SERVERNAME={OLD}"])
+def test_released_record_without_servers_lets_next_input_move_client(site, target):
+    if target:
+        site.write_target(target)
+    install_with_first_release(site, f"SERVERNAME=\nLICENSE_ACCESS_KEY={KEY}")
+    site.edit("SERVERNAME", OLD)
+    site.install(f"SERVERNAME={NEW}")
+    assert site.get("SERVERNAME") == NEW
+
+
+def test_released_record_keeps_edits_and_redirect(site):
+    source = f"SERVERNAME={OLD}\nCAFILE=old.pem\nPROXY=none\nLICENSE_ACCESS_KEY={KEY}"
+    install_with_first_release(site, source)
+    edits = {"LICENSE_ACCESS_KEY": OTHER_KEY, "CAFILE": "own.pem", "TLS": "no", "SERVERNAME": NEW}
+    for key, value in edits.items():
+        site.edit(key, value)
+        content = site.target.read_bytes()
+        site.install(source=source)
+        assert site.target.read_bytes() == content
+
+
+def test_key_that_release_recorded_without_writing_applies_after_present_one(site):
+    """The remedy in the reference."""
+    site.write_target(f"SERVERNAME={OLD}\nLICENSE_ACCESS_KEY={KEY}")
+    source = f"SERVERNAME={OLD}\nLICENSE_ACCESS_KEY={OTHER_KEY}"
+    install_with_first_release(site, source)
+    site.install(source=source)
+    assert site.get("LICENSE_ACCESS_KEY") == KEY
+    site.install(source=source.replace(OTHER_KEY, KEY))
+    site.install(source=source)
+    assert site.get("LICENSE_ACCESS_KEY") == OTHER_KEY
+
+
+def test_release_accepts_record_with_unknown_servers(site):
+    site.write_target(f"SERVERNAME={OLD}")
+    site.install(source=f"SERVERNAME=\nLICENSE_ACCESS_KEY={KEY}")
+    install_with_first_release(site, f"SERVERNAME=\nLICENSE_ACCESS_KEY={OTHER_KEY}")
+    record = f"license_access_key:{digest(OTHER_KEY)},servername:00000000"
+    assert site.get("LICENSE_INSTALLER_HASHES") == record

@@ -2,12 +2,13 @@
 
 import configparser
 import random
+import ssl
 
 import pytest
 
 from palclient import plan_redirect, undo_redirect
 from palclient.installer.decision import TargetState, decide, format_record, parse_record
-from tests.support.installation import KEY, NEW, OLD, OTHER_KEY, copy_name, digest
+from tests.support.installation import KEY, NEW, OLD, OTHER_KEY, certificate, copy_name, digest
 
 RECORD = "LICENSE_INSTALLER_HASHES"
 OLD_INPUT = f"SERVERNAME={OLD}\nCAFILE=old.pem\nLICENSE_ACCESS_KEY={KEY}"
@@ -148,17 +149,101 @@ def test_file_without_record_keeps_servers_until_input_changes(site, record):
     assert site.get("SERVERNAME") == "27000@third"
 
 
-def test_file_without_record_keeps_values_and_gains_missing_ones(site):
-    site.write_target(f"SERVERNAME={OLD.upper()}\nLICENSE_ACCESS_KEY={OTHER_KEY}\nCAFILE=gone.pem")
-    site.install(source=OLD_INPUT)
-    assert (site.get("SERVERNAME"), site.get("LICENSE_ACCESS_KEY")) == (OLD.upper(), OTHER_KEY)
+@pytest.mark.parametrize("servers", [OLD, ""])
+@pytest.mark.parametrize("ca_file", ["other.pem", "gone.pem", "Sketch.ini"])
+def test_file_without_record_takes_key_ca_file_and_tls_but_keeps_proxy(site, servers, ca_file):
+    settings = f"TLS=no\nCAFILE={ca_file}\nPROXY=none\nLICENSE_ACCESS_KEY={OTHER_KEY}"
+    site.write_target(f"SERVERNAME={OLD.upper()}\n{settings}")
+    site.target.with_name("other.pem").write_bytes(certificate("new"))
+    site.install("PROXY=system", source=OLD_INPUT.replace(OLD, servers))
+    assert (site.get("SERVERNAME"), site.get("PROXY")) == (OLD.upper(), "none")
     assert (site.get("TLS"), site.get("CAFILE")) == ("yes", copy_name())
+    assert site.get("LICENSE_ACCESS_KEY") == KEY
+    assert (f"The previous CAFILE was {ca_file}." in site.log) == (ca_file != "gone.pem")
 
 
-def test_file_without_record_keeps_tls_that_its_ca_file_implies(site):
-    site.write_target(f"SERVERNAME={OLD}\nCAFILE={site.source.with_name('old.pem')}")
+@pytest.mark.parametrize("setting", ["TLS=yes", "CAFILE=Sketch.ini", r"CAFILE=Z:\unmapped.pem"])
+def test_file_without_record_keeps_tls(site, setting):
+    site.write_target(f"SERVERNAME={OLD}\n{setting}")
+    for _ in range(2):
+        site.install("TLS=no")
+        assert site.config.tls.wanted is True
+
+
+def test_file_without_record_keeps_ca_file_with_all_given_certificates(site, tmp_path):
+    central = tmp_path / "central.pem"
+    central.write_text((certificate("new") + certificate()).decode(), "utf-16")
+    site.source.with_name("old.pem").write_bytes(ssl.PEM_cert_to_DER_cert(certificate().decode()))
+    site.write_target(f"SERVERNAME={OLD}\nTLS=no\nCAFILE={central}")
+    site.install(source=OLD_INPUT)
+    assert f"Kept CAFILE {central}: it has all of the input's certificates." in site.log
+    site.install(source=OLD_INPUT)
+    assert (site.get("TLS"), site.get("CAFILE")) == ("yes", str(central))
+    assert site.list_files() == ["Sketch-setup.log", "Sketch.ini"]
+
+
+def test_ca_file_with_some_given_certificates_is_replaced_until_it_is_set_back(site):
+    both = certificate() + certificate("new")
+    site.source.with_name("both.pem").write_bytes(both)
+    central = str(site.source.with_name("old.pem"))
+    site.write_target(f"SERVERNAME={OLD}\nCAFILE={central}")
+    site.install("CAFILE=both.pem")
+    assert site.get("CAFILE") == f"license-ca-{digest(both)}.pem"
+    site.edit("CAFILE", central)
+    site.install("CAFILE=both.pem")
+    assert site.get("CAFILE") == central
+
+
+def test_input_without_servers_does_not_let_old_input_undo_redirect(site):
+    site.write_target(f"SERVERNAME={NEW}")
+    for key in (KEY, OTHER_KEY):
+        site.install(source=f"SERVERNAME=\nLICENSE_ACCESS_KEY={key}")
+        assert site.get(RECORD) == f"license_access_key:{digest(key)},servername:00000000"
+    site.install(source=OLD_INPUT)
+    assert f"Kept SERVERNAME {NEW}: the file was set up without a record" in site.log
+    site.install(source=OLD_INPUT)
+    assert (site.get("SERVERNAME"), site.get("LICENSE_ACCESS_KEY")) == (NEW, OTHER_KEY)
+    site.install("SERVERNAME=27000@third")
+    assert site.get("SERVERNAME") == "27000@third"
+
+
+@pytest.mark.parametrize("ca_file", ["old.pem", "new.pem"])
+def test_key_and_ca_file_for_other_servers_apply_after_redirect(site, ca_file):
+    own_path = str(site.source.with_name(ca_file))
+    settings = f"TLS=no\nCAFILE={own_path}\nLICENSE_ACCESS_KEY={OTHER_KEY}"
+    site.write_target(f"SERVERNAME={NEW}\n{settings}")
+    site.install(source=OLD_INPUT)
+    assert (site.get("CAFILE"), site.get("LICENSE_ACCESS_KEY")) == (own_path, OTHER_KEY)
+    assert site.get(RECORD) == f"servername:{digest(OLD)}"
+    site.edit("SERVERNAME", OLD)
+    site.install(source=OLD_INPUT)
+    assert (site.get("TLS"), site.get("CAFILE")) == ("yes", copy_name())
+    assert site.get("LICENSE_ACCESS_KEY") == KEY
+
+
+@pytest.mark.parametrize(
+    "key, value, verb",
+    [
+        ("SERVERNAME", OLD, "Set"),
+        ("TLS", "yes", "Set"),
+        ("PROXY", "none", "Unchanged"),
+        ("LICENSE_ACCESS_KEY", KEY, "Unchanged"),
+    ],
+)
+def test_value_with_no_break_space_is_replaced_if_client_rejects_it(site, key, value, verb):
+    settings = f"SERVERNAME={OLD}\nTLS=yes\nPROXY=none\nLICENSE_ACCESS_KEY={KEY}"
+    site.write_target(settings.replace(f"{key}={value}", f"{key}={value}\xa0"))
+    site.install(source=settings)
+    assert f"{verb} {key} " in site.log
+    config = site.config
+    assert (str(config.servername), config.tls.wanted, config.proxy.choice) == (OLD, True, "none")
+    assert config.access_key.header[1] == f"Bearer {KEY}"
+
+
+def test_servername_with_only_no_break_space_is_blank(site):
+    site.write_target("SERVERNAME=\xa0\nTLS=yes")
     site.install("TLS=no")
-    assert site.config.tls.wanted is True
+    assert (site.get("TLS"), site.get(RECORD)) == ("yes", f"tls:{digest('no')}")
 
 
 def test_record_in_another_section_is_neither_read_nor_written(site):

@@ -1,5 +1,6 @@
 """How the installer's entry point writes the INI file, the certificate and the log."""
 
+import errno
 import io
 import os
 import stat
@@ -9,6 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from palclient.atomic_write import TargetRemovedError
 from palclient.installer import target_file
 from tests.support.installation import (
     KEY,
@@ -115,6 +117,15 @@ def test_run_that_fails_after_certificate_keeps_old_settings_until_rerun(site, m
     assert (site.get("SERVERNAME"), site.get("CAFILE")) == (NEW, copy_name("new"))
 
 
+def test_target_that_share_has_deleted_fails_even_if_only_record_changes(site, monkeypatch):
+    """Any other failure to save the record is a warning, but here the client has lost its file."""
+    site.write_target(SERVERS)
+    error = TargetRemovedError(errno.EIO, "the file was deleted")
+    monkeypatch.setattr(target_file, "replace_file", Mock(side_effect=error))
+    assert site.run(SERVERS) == 1
+    assert "the file was deleted" in site.log
+
+
 @needs_posix("file modes")
 def test_new_files_ignore_umask_and_existing_target_keeps_mode(site):
     original_umask = os.umask(0o077)
@@ -188,6 +199,13 @@ def test_log_has_one_line_for_each_setting_and_no_secret(site):
         "Kept LICENSE_ACCESS_KEY (hidden): the input does not set it.",
     ]
     assert "delete the INI file" in site.log
+
+
+@pytest.mark.parametrize("scheme", ["http", "https", "HTTPS"])
+def test_log_hides_proxy_url(site, scheme):
+    site.install(SERVERS, f"PROXY={PROXY_URL.replace('http', scheme)}")
+    assert "Set PROXY (hidden)" in site.log
+    assert "secret" not in site.log
 
 
 def test_log_does_not_quote_invalid_value_of_target(site):
