@@ -156,8 +156,12 @@ PROXY_LOGIN_ADVICE = (
 LOCAL_NETWORK_ADVICE = (
     "Allow this application under System Settings > Privacy & Security > Local Network."
 )
+TLS_VARIABLE_ADVICE = (
+    "If the servers come from PALCLIENT_SERVERNAME or an argument, set PALCLIENT_TLS=yes instead."
+)
 CONNECTION_CLOSED_ADVICE = (
     "{hosts} closed the connection. If the server requires TLS, set TLS=yes in the INI file."
+    f" {TLS_VARIABLE_ADVICE}"
 )
 # Advice for specific failures, as (outcome, text that the detail must contain, advice).
 OUTCOME_ADVICE = (

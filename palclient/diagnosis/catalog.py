@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from enum import Enum
 
-from palclient.core.error_messages import PORTAL_ADVICE
+from palclient.core.error_messages import PORTAL_ADVICE, TLS_VARIABLE_ADVICE
 from palclient.core.relay_probe import RELAY_ADVICE
 from palclient.core.servername_check import MismatchKind
 from palclient.values import Value
 
 CUT_OFF_ADVICE = (
     "The connection was closed without a response. If the server requires TLS, set TLS=yes."
+    f" {TLS_VARIABLE_ADVICE}"
 )
 
 

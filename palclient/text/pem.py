@@ -16,9 +16,11 @@ SIZE_LIMIT_BYTES = 4 << 20  # A bundle of all public CAs is about 300 kB.
 
 # An ASN.1 sequence: a long one, or a short one that starts with a number, as a key does.
 _DER = re.compile(rb"\x30(?:[\x80-\x83]|.\x02\x01)", re.DOTALL)
+# Windows labels a Base64 .p7b as a certificate. This matches its length and its type's identifier.
+_PKCS7_BASE64 = rb"(?m:^)MI(?:I...YJKoZIhvcNAQcC|AGCSqGSIb3DQEHA)"
 _CONTAINER_FORMATS = {
     rb"\A\x30.{1,4}\x02\x01\x03": "it is PKCS #12 (.pfx)",
-    rb"\A\x30.{1,4}\x06\x09|BEGIN PKCS7": "it is PKCS #7 (.p7b)",
+    rb"\A\x30.{1,4}\x06\x09|BEGIN PKCS7|" + _PKCS7_BASE64: "it is PKCS #7 (.p7b)",
 }
 _BARE_BASE64 = {rb"\AM[A-Za-z0-9+/=\s]{60,}\Z": "the -----BEGIN and -----END lines are missing"}
 _CERTIFICATE_PROBLEMS = {

@@ -107,7 +107,7 @@ class TlsTrustStore:
         """Create an SSL context that trusts the configured CA file, or else the system's CAs."""
         if isinstance(self._source, str):
             try:
-                return load_ca_file(self._source, ssl.create_default_context)
+                return create_ca_context(self._source)
             except ConfigError as error:
                 detail = f"{error.message} {error.advice}".strip()
                 raise TransportError(FailureKind.NOT_TRUSTED, detail) from error
@@ -119,6 +119,14 @@ class TlsTrustStore:
                 context: ssl.SSLContext = SSLContext(ssl.PROTOCOL_TLS_CLIENT)
                 return context
         return ssl.create_default_context()
+
+
+def create_ca_context(path: str) -> ssl.SSLContext:
+    """Create a context that trusts each certificate in a CA file. Blocks. Raises ConfigError."""
+    context = load_ca_file(path, ssl.create_default_context)
+    # Accept an issuing CA without its root, as Python 3.13 and later do by default.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
 
 
 def check_ca_file(path: str) -> None:

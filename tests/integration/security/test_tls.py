@@ -185,6 +185,19 @@ def test_hostname_mismatch_names_both_hosts_with_custom_context(ca_file: Path) -
     assert client_context.check_hostname
 
 
+def test_issuing_ca_is_trusted_without_its_root_but_its_sibling_is_not(tmp_path: Path) -> None:
+    issuer = CA.create_child_ca()
+    ca_file = tmp_path / "issuer.pem"
+    issuer.cert_pem.write_to_path(ca_file)
+    with (
+        run_tls_master(server_context(issuer.issue_cert("127.0.0.1"))) as (_, servername),
+        Client(servername, tls=ca_file) as client,
+    ):
+        client.checkout("X", timeout=5).checkin()
+    sibling_context = server_context(CA.create_child_ca().issue_cert("127.0.0.1"))
+    assert "unknown issuer" in handshake_error_message(sibling_context, ca_file)
+
+
 def test_ca_file_can_be_path_object(ca_file: Path) -> None:
     with (
         run_tls_master(trusted_server_context()) as (_, servername),
@@ -244,6 +257,7 @@ def test_status_suggests_enabling_tls_for_tls_server(capsys: pytest.CaptureFixtu
         assert main(["status", "--servers", servername, "--timeout", "30"]) == 5
     output = capsys.readouterr()
     assert "set TLS=yes" in output.err
+    assert "set PALCLIENT_TLS=yes" in output.err
     assert "No server is serving" not in output.out
 
 
@@ -252,7 +266,7 @@ def test_plain_client_suggests_enabling_tls_for_tls_server() -> None:
     with (
         run_tls_master(trusted_server_context()) as (_, servername),
         Client(servername) as client,
-        pytest.raises(NoServerReachable, match="set TLS=yes"),
+        pytest.raises(NoServerReachable, match=r"set TLS=yes.*set PALCLIENT_TLS=yes"),
     ):
         client.checkout("X", timeout=0)
 

@@ -5,7 +5,9 @@ import ssl
 
 import pytest
 import trustme
+from cryptography import x509
 from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.serialization import pkcs7
 
 from palclient import cli
 from palclient.errors import ConfigError
@@ -59,6 +61,17 @@ def test_unusable_ca_file_raises_error_naming_cause(tmp_path, content, cause):
     """In particular, an empty file must not fall back to the system's certificates."""
     with pytest.raises(ConfigError, match=cause):
         load_trusted_certs(tmp_path, content)
+
+
+@pytest.mark.parametrize("encode", PEM_ENCODERS.values(), ids=PEM_ENCODERS)
+@pytest.mark.parametrize("has_length", [True, False])
+def test_p7b_that_is_labeled_as_certificate_is_named(tmp_path, encode, has_length):
+    certificate = x509.load_pem_x509_certificate(trustme.CA().cert_pem.bytes())
+    der = pkcs7.serialize_certificates([certificate], serialization.Encoding.DER)
+    if not has_length:  # BER, as streaming encoders write it
+        der = b"\x30\x80" + der[4:] + b"\0\0"
+    with pytest.raises(ConfigError, match="PKCS #7"):
+        load_trusted_certs(tmp_path, encode(ssl.DER_cert_to_PEM_cert(der)))
 
 
 @pytest.mark.parametrize("file_format", PEM_ENCODERS)
