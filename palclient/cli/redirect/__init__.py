@@ -9,6 +9,7 @@ This is also the entry point of the single-file tool. The work is done by `palcl
     overrides        warns about settings that take precedence over the edited files
     triad_warning    warns when one server replaces a triad
     master_warning   warns when the new value omits the master
+    tls_warning      warns when the clients' TLS settings do not fit the new servers
     borrowed_seats   reports seats that are still borrowed from the old servers
 """
 
@@ -187,6 +188,7 @@ def _run_redirect(paths: Iterable[str], options: argparse.Namespace) -> int:
         warnings: list[str] = []
         if options.verify:
             cluster_ids, warnings = _verify_servers(_list_new_servers(plan), options)
+            warnings += _verify_tls_settings(plan, options)
             notes += _describe_borrowed_seats(plan, cluster_ids, options)
         labels = get_status_labels(
             is_undo=options.undo is not None, is_dry_run=options.dry_run or options.check
@@ -348,6 +350,16 @@ def _verify_servers(servernames: Iterable[str], options: argparse.Namespace) -> 
             raise
         print_message(f"warning: {error.message}\nWriting anyway (--force).")
     return _VerifyResult(cluster_ids, warnings)
+
+
+def _verify_tls_settings(plan: RedirectPlan, options: argparse.Namespace) -> list[str]:
+    """Return warnings about clients whose TLS settings do not fit the new servers."""
+    from palclient.cli.redirect.tls_warning import warn_about_tls_settings
+
+    # Without --to, the servers of a file that is already right are not verified at all.
+    finished = [item for item in plan.outcomes if options.to and item.status is Status.RIGHT]
+    limits = BatchLimits(jobs=options.jobs, path_timeout=options.path_timeout)
+    return warn_about_tls_settings((*plan.changes, *finished), limits, options.paths)
 
 
 def _describe_borrowed_seats(
