@@ -72,9 +72,21 @@ async def transfer_if_unreachable(
 
 async def _probe_follower(etcd: EtcdClient, peer: EtcdMember, leader_id: str) -> _Follower | None:
     """Test whether a peer can forward a lease request. Return None unless it follows the leader."""
-    status = await etcd.call_member(peer.url(), "maintenance/status", {}, PROBE_TIMEOUT_S)
-    if isinstance(status, EtcdError) or status.get("leader") != leader_id:
+    member_id = await _query_follower_id(etcd, peer, leader_id)
+    if not member_id:
         return None
     # Only the leader can respond to this, even though the lease does not exist.
     response = await etcd.call_member(peer.url(), "lease/timetolive", {"ID": "1"}, PROBE_TIMEOUT_S)
-    return _Follower(peer.host, status["header"]["member_id"], not isinstance(response, EtcdError))
+    reaches_leader = not isinstance(response, EtcdError)
+    # The request also fails if the peer has stopped meanwhile, which is no sign of a firewall.
+    if not reaches_leader and not await _query_follower_id(etcd, peer, leader_id):
+        return None
+    return _Follower(peer.host, member_id, reaches_leader)
+
+
+async def _query_follower_id(etcd: EtcdClient, peer: EtcdMember, leader_id: str) -> str:
+    """Return a peer's member ID, or "" unless it responds and follows this leader."""
+    status = await etcd.call_member(peer.url(), "maintenance/status", {}, PROBE_TIMEOUT_S)
+    if isinstance(status, EtcdError) or status.get("leader") != leader_id:
+        return ""
+    return str(status["header"]["member_id"])

@@ -62,6 +62,19 @@ def test_transfer_skips_member_that_is_down():
     assert etcd.transfers == [("lic1", "lic2")]
 
 
+def test_followers_that_stop_between_probes_are_not_blamed_on_firewall(caplog):
+    class StoppingEtcd(StubEtcd):
+        async def call_member(self, url, path, *arguments):
+            if path == "lease/timetolive":
+                self.down = [*self.down, HOST_BY_URL[url]]
+            return await super().call_member(url, path, *arguments)
+
+    etcd = StoppingEtcd()
+    assert not transfer_from_lic1_if_unreachable(etcd)
+    assert etcd.transfers == []
+    assert not caplog.records
+
+
 def test_failed_transfer_is_logged(caplog):
     etcd = StubEtcd(cut_off_from_leader=PEERS)
     etcd.transfer_response = TIMEOUT
