@@ -1,10 +1,14 @@
-"""Fixes to suggest when etcd is unavailable."""
+"""Fixes to suggest when etcd is unavailable or slow."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
 RESTORE_HINT = 'If two machines have lost their data, see "Restore a triad" in the manual.'
+SLOWNESS_ADVICE = (
+    "Check the disk, CPU and network of each etcd member's machine. Raising HEARTBEAT_INTERVAL in"
+    " the license usually helps."
+)
 
 
 def connectivity_advice(client_urls: Iterable[str], *, is_managed: bool) -> str:

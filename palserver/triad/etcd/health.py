@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from palserver import clock
 from palserver.triad.etcd import versions
-from palserver.triad.etcd.advice import RESTORE_HINT, connectivity_advice
+from palserver.triad.etcd.advice import RESTORE_HINT, SLOWNESS_ADVICE, connectivity_advice
 from palserver.triad.etcd.client import EtcdClient, EtcdError, Json, get_revision
 from palserver.triad.etcd.gateway import TIMEOUT_PREFIX, MemberRequest
 
@@ -74,6 +74,13 @@ class EtcdHealthMonitor:
         self._was_last_response_slow = is_slow
 
     @property
+    def is_slow(self) -> bool:
+        """Whether the last poll of etcd was slow or timed out, or a warning about that is shown."""
+        has_timed_out = self.last_error.startswith(TIMEOUT_PREFIX)
+        has_warning = clock.elapsed_s() < self._warn_slow_until
+        return self._was_last_response_slow or has_timed_out or has_warning
+
+    @property
     def outage_cause(self) -> str:
         """Why etcd is unavailable and how to fix it, or "" if it is available."""
         if self.is_full:
@@ -112,11 +119,21 @@ class EtcdHealthMonitor:
         # A wrong port, scheme or client certificate can look like a member that is down.
         return f"{self._connectivity_advice()} Also check the etcd addresses and certificates."
 
+    def _outage_advice(self, *, may_be_slow: bool) -> str:
+        """Return the likely fixes for a lost quorum. Ports matter only if a member is silent."""
+        if self._status_by_url and not self._unreachable_members():
+            return SLOWNESS_ADVICE
+        advice = self._connectivity_advice()
+        return f"{advice} {SLOWNESS_ADVICE}" if may_be_slow else advice
+
     def _explain_outage(self) -> str:
         """Tell the administrator why etcd is unavailable, and the most likely fix."""
         unreachable = self._unreachable_members()
         local_faults = self.get_local_faults()  # Known problems of this machine's etcd process.
-        advice = self._connectivity_advice()
+        is_local_silent = unreachable.get(self.local_url, "").startswith(TIMEOUT_PREFIX)
+        # No firewall affects the local member, so if it used to respond, this machine may be slow.
+        may_be_slow = is_local_silent and self.local_url in self._version_by_url
+        advice = self._outage_advice(may_be_slow=may_be_slow)
         no_quorum = f"etcd has no quorum. {advice} {RESTORE_HINT}"
         if any("no leader" in error for error in self._errors()):
             if self.local_url in unreachable and local_faults:
@@ -126,11 +143,11 @@ class EtcdHealthMonitor:
             if local_faults:
                 return local_faults[0]
             # Until its first quorum, a member accepts connections but does not respond.
-            if unreachable.get(self.local_url, "").startswith(TIMEOUT_PREFIX):
+            if is_local_silent:
                 return no_quorum
             return f"Cannot reach any etcd member. {self._unreachable_advice(unreachable.values())}"
         if self.last_error.startswith(TIMEOUT_PREFIX):
-            return f"etcd is slow or has no quorum. {advice} Also check the disks and network."
+            return f"etcd is slow or has no quorum. {self._outage_advice(may_be_slow=True)}"
         return f"etcd is unavailable: {self.last_error}."
 
     def problems(self) -> Iterator[str]:
@@ -138,10 +155,7 @@ class EtcdHealthMonitor:
         if cause := self.outage_cause:
             yield cause
         if clock.elapsed_s() < self._warn_slow_until:
-            yield (
-                f"etcd is slow: responses take more than {SLOW_RESPONSE_S:g} s. Check its disks and"
-                " network."
-            )
+            yield f"etcd is slow: responses take more than {SLOW_RESPONSE_S:g} s. {SLOWNESS_ADVICE}"
         urls_by_error = defaultdict(list)
         for url, error in sorted(self._unreachable_members().items()):
             urls_by_error[error].append(url)

@@ -18,7 +18,10 @@ ALERT_RETENTION_S = 24 * HOUR_S
 """How long the status keeps reporting a past incident, such as data loss in etcd."""
 
 _JOIN_ADVICE = "Start that server with the triad license and its old state directory."
-_START_ADVICE = "Start that server. At least two servers must be running."
+_START_ADVICE = (
+    "Start that server, or check its warnings if it is running. At least two servers must be"
+    " running."
+)
 _REJOIN_ADVICE = (
     "That server will not grant seats while this triad is serving. Reinstall the triad license on"
     " it and restart it. To run it standalone instead, run `palserver service --uninstall` on the"

@@ -137,6 +137,56 @@ def test_outage_cause_depends_on_errors_when_some_member_responds(responses, las
     assert expected in run_health_check(*responses, last_error=str(last_error)).outage_cause
 
 
+@pytest.mark.parametrize("is_managed", [True, False])
+@pytest.mark.parametrize(
+    "responses, last_error, mentions_ports",
+    [
+        ((OK, OK, OK), TIMED_OUT, False),
+        ((NO_LEADER, NO_LEADER, OK), NO_LEADER, False),
+        ((OK, OK, TIMED_OUT), TIMED_OUT, True),
+    ],
+)
+def test_slow_etcd_gets_advice_on_ports_only_if_member_is_silent(
+    responses, last_error, mentions_ports, is_managed
+):
+    health = run_health_check(*responses, last_error=str(last_error))
+    health.is_managed = is_managed
+    assert all(word in health.outage_cause for word in ("disk", "CPU", "HEARTBEAT_INTERVAL"))
+    assert ("TCP port" in " ".join(health.warnings())) is mentions_ports
+
+
+@pytest.mark.parametrize("earlier_status", [{"version": "3.5.21"}, TIMED_OUT])
+def test_silent_local_member_suggests_slowness_only_if_it_has_responded_before(
+    virtual_loop, earlier_status
+):
+    etcd = make_stubbed_client()
+    health = EtcdHealthMonitor(etcd)
+    health.local_url = MEMBER_URLS[0]
+    health.last_error = str(TIMED_OUT)
+    for status in (earlier_status, TIMED_OUT):
+        etcd.gateway.responses["maintenance/status"] = status
+        virtual_loop.run(health.check(reclaim_space=False))
+    assert ("CPU" in health.outage_cause) is (earlier_status is not TIMED_OUT)
+
+
+def test_etcd_is_slow_after_one_slow_poll_or_timeout_and_during_warning(virtual_loop):
+    health = EtcdHealthMonitor(make_stubbed_client())
+    health.record_latency(SLOW_RESPONSE_S)
+    assert not health.is_slow
+    health.record_latency(2 * SLOW_RESPONSE_S)
+    assert health.is_slow
+
+    health.record_latency(2 * SLOW_RESPONSE_S)
+    health.record_latency(0)
+    assert health.is_slow
+    assert "HEARTBEAT_INTERVAL" in "".join(health.problems())
+    virtual_loop.advance(SLOW_WARNING_DURATION_S + 1)
+    assert not health.is_slow
+
+    health.last_error = str(TIMED_OUT)
+    assert health.is_slow
+
+
 def test_error_before_first_check_is_quoted():
     health = EtcdHealthMonitor(make_stubbed_client())
     health.last_error = str(DENIED)

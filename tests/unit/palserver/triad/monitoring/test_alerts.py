@@ -57,7 +57,7 @@ def test_new_triad_names_awaited_server_and_its_evidence(prober, summaries, evid
 @pytest.mark.parametrize(
     "suspended, unrelated, cause, advice",
     [
-        ("", "", "cannot reach etcd", "Start"),
+        ("", "", "cannot reach etcd", "Start that server, or check its warnings if it is running"),
         ("", "c", "unrelated", "Start"),
         ("c", "", "different license", "Reinstall"),
     ],
