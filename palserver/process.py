@@ -269,6 +269,8 @@ def _create_node(
     if managed_etcd:
         managed_etcd.divergence.get_prefix = lambda: node.store.etcd.prefix
         managed_etcd.has_quorum = lambda: node.store.view().quorum
+        managed_etcd.disks.is_etcd_slow = lambda: node.store.etcd_health.is_slow
+        node.alerts_by_source["member disks"] = managed_etcd.disks.alerts
     return node, TriadCommandHandler(node, lock, server_history, managed_etcd)
 
 

@@ -52,6 +52,7 @@ from palserver.triad.etcd.member_config import (
 )
 from palserver.triad.etcd.tls_probe import explain_trust_failure, probe_tls, query_peer_port
 from palserver.triad.managed_etcd import etcd_log, leader_transfer
+from palserver.triad.managed_etcd.disk_monitor import CHECK_PAUSE_S, DiskMonitor
 from palserver.triad.managed_etcd.divergence_monitor import CHECK_INTERVAL_S, DivergenceMonitor
 from palserver.triad.managed_etcd.membership import explain_orphaned_member, replace_lost_member
 
@@ -87,6 +88,7 @@ class EtcdSupervisor:
         trusted_keys: The public keys that the running process trusts. After a reread, they differ
             from those in ``members`` until etcd has restarted.
         divergence: Compares the local member's data with that of its peers.
+        disks: Watches for members with a slow disk. It has its own list of warnings.
         has_quorum: Whether this server sees another server through etcd. Set by the caller.
     """
 
@@ -114,6 +116,8 @@ class EtcdSupervisor:
         self._has_outdated_data = False
         self._has_wrong_cluster = False  # It bootstrapped a cluster when it should have joined one.
         self.divergence = DivergenceMonitor(self._data_dir)
+        self._election_ms = election_timeout_ms(configuration.etcd_lease_ttl_s(files.license))
+        self.disks = DiskMonitor(self._election_ms / 1000)
         self.has_quorum: Callable[[], bool] = lambda: False
         for port in (self._local.port, self._local.port + 1):  # The client and peer ports.
             _check_port_free(listen_address(self._local.host), port)
@@ -151,9 +155,11 @@ class EtcdSupervisor:
         peer_task = asyncio.create_task(self._monitor_peers())
         divergence_task = asyncio.create_task(self._monitor_divergence())
         leader_task = asyncio.create_task(self._monitor_leader())
+        disk_task = asyncio.create_task(self._monitor_disks())
         try:
             yield
         finally:
+            await cancel_and_wait(disk_task)
             await cancel_and_wait(leader_task)
             await cancel_and_wait(divergence_task)
             await cancel_and_wait(peer_task)
@@ -192,6 +198,15 @@ class EtcdSupervisor:
                     continue
                 if await leader_transfer.transfer_if_unreachable(etcd, self._local, self._peers):
                     await asyncio.sleep(leader_transfer.MIN_TRANSFER_INTERVAL_S)
+
+    async def _monitor_disks(self) -> None:
+        """Check the members' disks, but only while there is a sign of trouble."""
+        while tls := self._files.etcd_tls:
+            await asyncio.sleep(POLL_INTERVAL_S)
+            if self.disks.is_etcd_slow() or self.disks.alerts or not self.has_quorum():
+                async with self._connect(self.urls) as etcd:
+                    await self.disks.check(etcd, self._local, self.members, tls.current)
+                await asyncio.sleep(CHECK_PAUSE_S)
 
     async def _wait_while_isolated(self) -> None:
         """Delay startup while the local data conflicts with both peers, unless it is outdated."""
@@ -400,7 +415,7 @@ class EtcdSupervisor:
             cert=cert,
             key=key,
             join=join,
-            timeout_ms=election_timeout_ms(configuration.etcd_lease_ttl_s(self._files.license)),
+            timeout_ms=self._election_ms,
         )
         # JSON is valid YAML.
         content = json.dumps({**config, "logger": "zap"}, indent=2, ensure_ascii=False).encode()

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -17,7 +17,7 @@ from palserver.config.settings import Settings
 from palserver.triad.etcd import client, versions
 from palserver.triad.etcd.member_config import build_members
 from palserver.triad.etcd.tls_probe import HandshakeResult
-from palserver.triad.managed_etcd import divergence_monitor, supervisor
+from palserver.triad.managed_etcd import disk_monitor, divergence_monitor, supervisor
 from tests.support.stubs.etcd_clients import CONNECT_FAILED
 from tests.support.stubs.etcd_gateway import StubGateway
 
@@ -100,6 +100,7 @@ class SupervisorHarness:
         peer_documents: What the peer ports serve, by (host, path).
         handshakes: The result of a TLS probe by host, unless it succeeds.
         version_output: The output of ``etcd --version``.
+        sample_flushes: Stands in for reading a member's metrics, which fails at first.
         processes: Every etcd process that has been started.
     """
 
@@ -122,11 +123,13 @@ class SupervisorHarness:
         self.alerts = []
         self.open_gateway = Mock(return_value=self.gateway)
         self.create_server = Mock()
+        self.sample_flushes = AsyncMock(return_value=None)
         self._exit_stack = AsyncExitStack()
         monkeypatch.setattr("socket.create_server", self.create_server)
         monkeypatch.setattr(client, "GatewayTransport", self.open_gateway)
         monkeypatch.setattr(supervisor, "start_dependent", self._start_process)
         monkeypatch.setattr(supervisor, "probe_tls", self._probe_tls)
+        monkeypatch.setattr(disk_monitor, "sample_flushes", self.sample_flushes)
         monkeypatch.setattr(versions, "read_version_output", lambda _: self.version_output)
         for module in (supervisor, versions, divergence_monitor):
             monkeypatch.setattr(module, "query_peer_port", self._query_peer_port)
@@ -160,8 +163,8 @@ class SupervisorHarness:
 
     def start(self, **license_options):
         """Start a new supervisor, and let it make its first attempt to start etcd."""
-        files = self.load_license(**license_options)
-        self.supervisor = supervisor.EtcdSupervisor(self.settings, files, self.alerts)
+        self.files = self.load_license(**license_options)
+        self.supervisor = supervisor.EtcdSupervisor(self.settings, self.files, self.alerts)
         self.loop.run(self._exit_stack.enter_async_context(self.supervisor.running()))
         self.loop.advance(supervisor.POLL_INTERVAL_S / 2)
 

@@ -13,6 +13,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from tests.support.etcd.managed_triad import started_etcd_pids
+from tests.support.slow_disk import SlowDisk, slow_disk_skip_reason
 from tests.system.partial_failures.triad import ETCD_PORT, LICENSE_PORT, POOL_SEATS, wait_for
 
 TO_LICENSE_PORT = f"tcp dport {LICENSE_PORT}"
@@ -201,6 +202,15 @@ def starve_cpu(triad, server):
 
 
 # --- Disk ---
+
+
+def use_slow_disk(triad, process):
+    """Return the `SlowDisk` of a server or etcd member that has not been started yet."""
+    if reason := slow_disk_skip_reason():
+        pytest.skip(reason)
+    disk = triad.final_cleanup.enter_context(SlowDisk())
+    process.command[:0] = disk.command_prefix
+    return disk
 
 
 def use_own_volume(triad, server):

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from tests.support.etcd.cluster import ETCD, RestartableProcess
-from tests.system.partial_failures.faults import REJECT, TO_ETCD_PORTS
+from tests.system.partial_failures.faults import REJECT, TO_ETCD_PORTS, use_slow_disk
 from tests.system.partial_failures.triad import ETCD_PORT, SERVER_HOSTS, wait_for
 from tests.system.partial_failures.workload import MAX_GAP_S, ClientWorkload
 
@@ -99,8 +99,10 @@ def test_servers_without_peers_do_not_pass_leadership_around(triad):
     assert triad.count_leader_transfers() == 0
 
 
-def start_external_member(triad, server):
-    """Start an etcd member on a server's machine as an administrator would, outside palserver."""
+def use_external_member(triad, server):
+    """Configure an etcd member outside palserver, as an administrator would, and return it."""
+    urls = ",".join(f"https://{host}:{ETCD_PORT}" for host in SERVER_HOSTS)
+    server.command += ["--etcd", urls]
     directory = server.directory / "external"
     member = RestartableProcess(
         server.machine.command(ETCD, "--config-file", "etcd.yaml"), directory
@@ -111,16 +113,14 @@ def start_external_member(triad, server):
     )
     (directory / "etcd.yaml").write_text(config)
     triad.cleanup.callback(member.kill)
-    member.restart()
+    return member
 
 
 def test_external_etcd_keeps_its_unreachable_leader(triad):
     """palserver only transfers the leadership of etcd members that it manages."""
     triad.primary.filter_packets(f"{TO_ETCD_PORTS} drop")
-    urls = ",".join(f"https://{host}:{ETCD_PORT}" for host in SERVER_HOSTS)
     for server in triad.servers:
-        start_external_member(triad, server)
-        server.command += ["--etcd", urls]
+        use_external_member(triad, server).restart()
     # Start with a reachable etcd leader, then make the blocked primary's member the leader.
     triad.move_etcd_leader(triad.tertiary)
     triad.start()
@@ -128,3 +128,17 @@ def test_external_etcd_keeps_its_unreachable_leader(triad):
     wait_for_quorum_loss(triad.primary)
     time.sleep(QUIET_PERIOD_S)
     assert triad.primary.is_etcd_leader()
+
+
+def test_external_etcd_with_slow_leader_gets_only_advice(triad):
+    members = [use_external_member(triad, server) for server in triad.servers]
+    disk = use_slow_disk(triad, members[0])
+    for member in members:
+        member.restart()
+    triad.start()
+    triad.move_etcd_leader(triad.primary)
+    ClientWorkload(triad)
+    disk.delay_s = 0.4
+    wait_for(lambda: "HEARTBEAT_INTERVAL" in triad.primary.warnings(), "the server gives advice")
+    time.sleep(QUIET_PERIOD_S)
+    assert not any("The disk of" in server.output for server in triad.servers)

@@ -79,6 +79,10 @@ class ServerMachine(RestartableProcess):
         url = f"{self.scheme}://{self.machine.address}:{LICENSE_PORT}/v1/status"
         return self._request("GET", url, unverified)
 
+    def warnings(self):
+        """Return the warnings in its status, joined into one string."""
+        return " ".join(warning["text"] for warning in self.status().get("warnings", ()))
+
     def is_master(self):
         """Whether it reports that it is the master."""
         return self.status().get("state") == "master"

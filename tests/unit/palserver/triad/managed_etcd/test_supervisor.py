@@ -16,7 +16,9 @@ from palserver.triad.etcd.key_certificates import derive_member_credentials
 from palserver.triad.etcd.member_config import CA_FILE, build_members
 from palserver.triad.etcd.tls_probe import HandshakeResult
 from palserver.triad.managed_etcd import etcd_log, leader_transfer
+from palserver.triad.managed_etcd.disk_monitor import CHECK_PAUSE_S
 from palserver.triad.managed_etcd.divergence_monitor import ALERT_KIND, CHECK_INTERVAL_S, STATE_FILE
+from palserver.triad.managed_etcd.flush_times import FlushSamples, FlushTotals
 from palserver.triad.managed_etcd.membership import REBUILD_ADVICE
 from palserver.triad.managed_etcd.supervisor import (
     LOG_SCAN_INTERVAL_S,
@@ -468,6 +470,36 @@ def test_only_large_log_is_rotated_and_then_read_from_start(etcd, tmp_path, monk
     crash_and_restart(etcd)
     assert "disk failure" in etcd.warning
     assert (tmp_path / "etcd.log.1").read_text() == "x" * 501
+
+
+@pytest.mark.parametrize(
+    "has_quorum, is_slow, checks", [(True, False, 0), (False, False, 2), (True, True, 2)]
+)
+def test_disks_are_checked_only_without_quorum_or_while_etcd_is_slow(
+    etcd, has_quorum, is_slow, checks
+):
+    etcd.start()
+    etcd.supervisor.has_quorum = lambda: has_quorum
+    etcd.supervisor.disks.is_etcd_slow = lambda: is_slow
+    etcd.loop.advance(2 * CHECK_PAUSE_S)
+    assert etcd.sample_flushes.await_count == checks * len(MEMBERS)
+
+
+def test_disks_are_checked_with_current_certificate_until_warning_clears(etcd):
+    etcd.sample_flushes.return_value = FlushSamples(FlushTotals(0, 0), FlushTotals(1, 0.11), 0)
+    etcd.start()
+    etcd.loop.advance(1)
+    assert len(etcd.supervisor.disks.alerts) == len(MEMBERS)
+    # The health monitor would take these for the cause of any outage.
+    assert etcd.alerts == []
+
+    etcd.supervisor.has_quorum = lambda: True
+    etcd.files.etcd_tls.current = "renewed"
+    etcd.sample_flushes.return_value = FlushSamples(FlushTotals(0, 0), FlushTotals(1, 0.01), 0)
+    etcd.loop.advance(3 * CHECK_PAUSE_S)
+    assert etcd.supervisor.disks.alerts == []
+    assert etcd.sample_flushes.await_count == 2 * len(MEMBERS)
+    assert etcd.sample_flushes.await_args.args[1] == "renewed"
 
 
 def test_leader_is_checked_only_without_quorum_and_not_soon_after_transfer(etcd, monkeypatch):

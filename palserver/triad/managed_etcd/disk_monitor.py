@@ -1,0 +1,158 @@
+"""Warn about etcd members with a slow disk, and move etcd's leadership away from them.
+
+Every read and write waits for the leader's flushes. If they are just fast enough for its
+heartbeats, etcd keeps that leader, although all three servers' etcd leases expire.
+
+The leadership only moves to a much faster disk, so it does not circulate if all disks are slow.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+from collections.abc import Callable, Mapping, Sequence
+from typing import NamedTuple
+
+from palserver.model.alerts import Alert
+from palserver.triad.etcd.client import EtcdClient, EtcdError, Json
+from palserver.triad.etcd.member_config import EtcdMember
+from palserver.triad.managed_etcd.flush_times import FlushTotals, sample_flushes
+
+CHECK_PAUSE_S = 4.0
+REQUEST_TIMEOUT_S = 10.0  # A member with a slow disk responds late.
+MAX_FLUSH_SHARE = 0.2  # Of etcd's election timeout.
+MIN_SPEEDUP = 3
+
+log = logging.getLogger("palserver")
+
+
+class _Timing(NamedTuple):
+    flush_s: float
+    round_trip_s: float
+
+
+class DiskMonitor:
+    """Compares the flush times of the three members.
+
+    Attributes:
+        alerts: A warning for each slow disk. The list is updated in place.
+        is_etcd_slow: Whether this server's requests to etcd are slow. Set by the caller.
+    """
+
+    def __init__(self, election_timeout_s: float) -> None:
+        """Start with all disks assumed healthy."""
+        self._max_flush_s = MAX_FLUSH_SHARE * election_timeout_s
+        # The members that have a warning, each with its latest totals.
+        self._slow_members: dict[EtcdMember, FlushTotals] = {}
+        self._last_slow_leader: EtcdMember | None = None
+        self.alerts: list[Alert] = []
+        self.is_etcd_slow: Callable[[], bool] = lambda: False
+
+    async def check(
+        self,
+        etcd: EtcdClient,
+        local: EtcdMember,
+        members: Sequence[EtcdMember],
+        tls: ssl.SSLContext,
+    ) -> None:
+        """Measure the disks, update the warnings, and replace a slow leader if that helps."""
+        timings = await self._measure(members, tls)
+        self.alerts[:] = [self._build_alert(member) for member in self._slow_members]
+        last_slow_leader = self._last_slow_leader
+        self._last_slow_leader = None
+        if not any(map(self._is_slow, timings.values())):
+            return
+        statuses = await _query_statuses(etcd, list(timings))
+        leader = next((member for member in statuses if _is_leader(statuses[member])), None)
+        if leader is None or not self._is_slow(timings[leader]):
+            return
+        # The leader's own server goes first, because it can compare both followers. The others
+        # step in one check later, since servers before 0.15.0 do not hand over.
+        if leader not in {local, last_slow_leader}:
+            self._last_slow_leader = leader
+            return
+        # Never choose the local member: only another machine can tell if a firewall blocks it.
+        candidates = [
+            member
+            for member, status in statuses.items()
+            if member not in {leader, local}
+            and status.get("leader") == statuses[leader]["leader"]
+            and MIN_SPEEDUP * timings[member].flush_s <= timings[leader].flush_s
+        ]
+        if candidates:
+            target = min(candidates, key=lambda member: sum(timings[member]))
+            await _transfer(etcd, leader, target, statuses[target]["header"]["member_id"])
+
+    async def _measure(
+        self, members: Sequence[EtcdMember], tls: ssl.SSLContext
+    ) -> Mapping[EtcdMember, _Timing]:
+        """Update the slow members, and return the timing of each member that has flushed."""
+        all_samples = await asyncio.gather(*(sample_flushes(member, tls) for member in members))
+        for removed_member in self._slow_members.keys() - members:
+            del self._slow_members[removed_member]
+        timings = {}
+        for member, samples in zip(members, all_samples, strict=True):
+            if samples is None:
+                continue
+            flush_s = samples.second.mean_since(samples.first)
+            if member in self._slow_members:
+                if flush_s is None:  # An idle triad's rare writes mostly fall between two checks.
+                    flush_s = samples.second.mean_since(self._slow_members[member])
+                self._slow_members[member] = samples.second
+            if flush_s is None:
+                continue
+            timings[member] = _Timing(flush_s, samples.round_trip_s)
+            if self._is_slow(timings[member]):
+                self._slow_members[member] = samples.second
+            elif flush_s < self._max_flush_s / 2:  # The margin keeps the warning from flapping.
+                self._slow_members.pop(member, None)
+        return timings
+
+    def _is_slow(self, timing: _Timing) -> bool:
+        """Whether flushes take too long, and the disk is to blame.
+
+        etcd's flush times include its waits for the CPU. A starved member takes even longer to
+        send its metrics, whereas a slow disk does not delay them.
+        """
+        return timing.flush_s > max(self._max_flush_s, timing.round_trip_s)
+
+    def _build_alert(self, member: EtcdMember) -> Alert:
+        # Do not quote the measured time, because each new text is logged and written to etcd.
+        text = (
+            f"The disk of {member.host} is too slow for etcd: flushes take more than"
+            f" {self._max_flush_s * 1000:.0f} ms. Move that server's state directory to a faster"
+            " disk, or raise HEARTBEAT_INTERVAL in the license."
+        )
+        return Alert(kind="etcd", text=text)
+
+
+async def _query_statuses(
+    etcd: EtcdClient, members: Sequence[EtcdMember]
+) -> Mapping[EtcdMember, Json]:
+    """Return the status of each member that responds."""
+    requests = [
+        etcd.call_member(member.url(), "maintenance/status", {}, REQUEST_TIMEOUT_S)
+        for member in members
+    ]
+    responses = zip(members, await asyncio.gather(*requests), strict=True)
+    return {member: status for member, status in responses if not isinstance(status, EtcdError)}
+
+
+def _is_leader(status: Json) -> bool:
+    return "leader" in status and status["leader"] == status["header"].get("member_id")
+
+
+async def _transfer(
+    etcd: EtcdClient, leader: EtcdMember, target: EtcdMember, target_id: str
+) -> None:
+    log.warning(
+        "The disk of etcd's leader on %s is slow. Transferring the leadership to %s.",
+        leader.host,
+        target.host,
+    )
+    response = await etcd.call_member(
+        leader.url(), "maintenance/transfer-leadership", {"targetID": target_id}, REQUEST_TIMEOUT_S
+    )
+    if isinstance(response, EtcdError):
+        log.warning("etcd did not confirm the leadership transfer: %s.", response)

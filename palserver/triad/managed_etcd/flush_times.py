@@ -1,0 +1,69 @@
+"""Measure how long an etcd member's disk takes to flush, from the member's own metrics."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import ssl
+from contextlib import suppress
+from typing import NamedTuple
+
+import httpx
+
+from palserver import clock
+from palserver.triad.etcd.gateway import tls_extensions
+from palserver.triad.etcd.member_config import EtcdMember
+
+SAMPLE_INTERVAL_S = 2.0
+REQUEST_TIMEOUT_S = 2.0
+FIRST_REQUEST_ROUND_TRIPS = 3  # TCP, TLS and HTTP. The second request reuses the connection.
+
+# Parsing all of etcd's metrics would take CPU time from a machine that may have little of it.
+_FLUSH_METRIC = re.compile(
+    r"^etcd_disk_wal_fsync_duration_seconds_(sum|count) (\S+)$", re.MULTILINE
+)
+
+
+class FlushTotals(NamedTuple):
+    """The flushes of a member's write-ahead log since the member started."""
+
+    flushes: float
+    duration_s: float
+
+    def mean_since(self, earlier: FlushTotals) -> float | None:
+        """Return the mean flush time, or None if no flush has completed or the member restarted."""
+        flushes = self.flushes - earlier.flushes
+        duration_s = self.duration_s - earlier.duration_s
+        return duration_s / flushes if flushes > 0 and duration_s >= 0 else None
+
+
+class FlushSamples(NamedTuple):
+    """Two readings of a member's metrics, and how long it took to respond."""
+
+    first: FlushTotals
+    second: FlushTotals
+    round_trip_s: float
+
+
+async def sample_flushes(member: EtcdMember, tls: ssl.SSLContext) -> FlushSamples | None:
+    """Read a member's metrics twice. Return None if it does not respond or has no such metric."""
+    url = httpx.URL(f"{member.url()}/metrics")
+    with suppress(httpx.HTTPError, OSError, KeyError, ValueError):
+        async with httpx.AsyncClient(
+            verify=tls, trust_env=False, timeout=REQUEST_TIMEOUT_S
+        ) as http:
+            first, first_response_s = await _read_totals(http, url)
+            await asyncio.sleep(SAMPLE_INTERVAL_S)
+            second, second_response_s = await _read_totals(http, url)
+        round_trip_s = max(first_response_s / FIRST_REQUEST_ROUND_TRIPS, second_response_s)
+        return FlushSamples(first, second, round_trip_s)
+    return None
+
+
+async def _read_totals(http: httpx.AsyncClient, url: httpx.URL) -> tuple[FlushTotals, float]:
+    """Return a member's totals, and the response time."""
+    started_at = clock.elapsed_s()
+    response = await http.get(url, extensions=tls_extensions(url))
+    response_s = clock.elapsed_s() - started_at
+    values = dict(_FLUSH_METRIC.findall(response.text))
+    return FlushTotals(float(values["count"]), float(values["sum"])), response_s
