@@ -178,6 +178,19 @@ def normalize_value(key: str, value: GivenValue) -> str:
     return value.text
 
 
+def contains_certificates(ca_file: Path, other: Path) -> bool:
+    """Return whether a client can load a CA file, and it has every certificate of the other."""
+    context = SSLContext(PROTOCOL_TLS_CLIENT)
+    try:
+        load_ca_file(str(ca_file), context.load_verify_locations)
+    except ConfigError:
+        return False
+    count = context.cert_store_stats()["x509"]
+    # The store ignores duplicates, in whichever format they come.
+    load_ca_file(str(other), context.load_verify_locations)
+    return context.cert_store_stats()["x509"] == count
+
+
 def _read_certificate(path: Path) -> bytes:
     """Return the content of a CA file that a client can load. Raises ConfigError."""
     try:

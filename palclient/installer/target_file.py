@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from pathlib import Path
-from ssl import PROTOCOL_TLS_CLIENT, SSLContext
 
 from palclient.atomic_write import TargetRemovedError, create_file, ensure_writable, replace_file
 from palclient.config.skipped_files import read_if_zero_filled
@@ -21,9 +20,8 @@ from palclient.installer.decision import (
     format_record,
     parse_record,
 )
-from palclient.installer.inputs import InstallerInput, normalize_value
+from palclient.installer.inputs import InstallerInput, contains_certificates, normalize_value
 from palclient.installer.source_file import KEYS, GivenValue
-from palclient.text.pem import load_ca_file
 from palclient.user_settings import SECTION, back_up_damaged_file
 
 # A client reads these from any section. It does the same for PROXY, but outside SERVERNAME's
@@ -119,7 +117,7 @@ def _read_state(path: Path, document: IniDocument, installer_input: InstallerInp
         record is None
         and installer_input.certificate_path is not None
         and CA_FILE.key in values.keys() - unusable
-        and _contains_certificates(
+        and contains_certificates(
             path.parent / values[CA_FILE.key], installer_input.certificate_path
         )
     )
@@ -129,19 +127,6 @@ def _read_state(path: Path, document: IniDocument, installer_input: InstallerInp
         record=record,
         has_given_certificates=has_given_certificates,
     )
-
-
-def _contains_certificates(ca_file: Path, other: Path) -> bool:
-    """Return whether a client can load a CA file, and it has every certificate of the other."""
-    context = SSLContext(PROTOCOL_TLS_CLIENT)
-    try:
-        load_ca_file(str(ca_file), context.load_verify_locations)
-    except ConfigError:
-        return False
-    count = context.cert_store_stats()["x509"]
-    # The store ignores duplicates, in whichever format they come.
-    load_ca_file(str(other), context.load_verify_locations)
-    return context.cert_store_stats()["x509"] == count
 
 
 def _edit(path: Path, document: IniDocument, decision: Decision) -> bytes:
