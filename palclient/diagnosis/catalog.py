@@ -168,8 +168,8 @@ ANSWERS = CheckDefinition(
             f" {_MTU}"
         ),
         "cut-off": _failure(
-            f"{CUT_OFF_ADVICE} Otherwise, check for a firewall, or use --lmstat for a FLEXnet"
-            " server."
+            f"{CUT_OFF_ADVICE} If it does not use TLS, check for a firewall, or use --lmstat for a"
+            " FLEXnet server."
         ),
         "other-service": _failure(
             "An unrelated service or a proxy is responding on this port. Correct the port, or"

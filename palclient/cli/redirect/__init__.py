@@ -93,6 +93,7 @@ from palclient.secrecy import hide_secrets
 class _VerifyResult(NamedTuple):
     cluster_ids: set[str]
     warnings: list[str]
+    endpoints: dict[str, str]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -187,8 +188,8 @@ def _run_redirect(paths: Iterable[str], options: argparse.Namespace) -> int:
         notes = selection_warnings if options.json else []
         warnings: list[str] = []
         if options.verify:
-            cluster_ids, warnings = _verify_servers(_list_new_servers(plan), options)
-            warnings += _verify_tls_settings(plan, options)
+            cluster_ids, warnings, endpoints = _verify_servers(_list_new_servers(plan), options)
+            warnings += _verify_tls_settings(plan, endpoints, options)
             notes += _describe_borrowed_seats(plan, cluster_ids, options)
         labels = get_status_labels(
             is_undo=options.undo is not None, is_dry_run=options.dry_run or options.check
@@ -338,6 +339,7 @@ def _verify_servers(servernames: Iterable[str], options: argparse.Namespace) -> 
     only_master = options.verify == "master"
     cluster_ids: set[str] = set()
     warnings: list[str] = []
+    endpoints: dict[str, str] = {}
     try:
         unique_values = [options.to] if options.to else list(dict.fromkeys(servernames))
         for value in unique_values:
@@ -345,21 +347,26 @@ def _verify_servers(servernames: Iterable[str], options: argparse.Namespace) -> 
             status = require_triad(servername, only_master=only_master, paths=options.paths)
             cluster_ids.update(node.cluster for node in status.nodes if node.cluster)
             warnings += warn_about_omitted_master(servername, status)
+            endpoints[str(servername).lower()] = ",".join(
+                str(node.endpoint) for node in status.nodes
+            )
     except (TriadUnavailable, ConfigError) as error:
         if not options.force:
             raise
         print_message(f"warning: {error.message}\nWriting anyway (--force).")
-    return _VerifyResult(cluster_ids, warnings)
+    return _VerifyResult(cluster_ids, warnings, endpoints)
 
 
-def _verify_tls_settings(plan: RedirectPlan, options: argparse.Namespace) -> list[str]:
+def _verify_tls_settings(
+    plan: RedirectPlan, endpoints: Mapping[str, str], options: argparse.Namespace
+) -> list[str]:
     """Return warnings about clients whose TLS settings do not fit the new servers."""
     from palclient.cli.redirect.tls_warning import warn_about_tls_settings
 
     # Without --to, the servers of a file that is already right are not verified at all.
     finished = [item for item in plan.outcomes if options.to and item.status is Status.RIGHT]
     limits = BatchLimits(jobs=options.jobs, path_timeout=options.path_timeout)
-    return warn_about_tls_settings((*plan.changes, *finished), limits, options.paths)
+    return warn_about_tls_settings((*plan.changes, *finished), endpoints, limits, options.paths)
 
 
 def _describe_borrowed_seats(

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import ssl
 import stat
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -25,9 +25,11 @@ from palclient.core.flow import FailureKind
 from palclient.errors import ConfigError
 from palclient.formats.ini import read_ini
 from palclient.formats.registry_names import is_value_path
+from palclient.formats.servername import parse_servername
 from palclient.models import NodeStatus
 from palclient.redirect.file_batches import BatchLimits
 from palclient.redirect.results import FileChange, FileOutcome
+from palclient.redirect.worker_pool import TimeoutWorkerPool
 from palclient.text.excerpt import escape_unprintable
 from palclient.transport.tls import create_ca_context
 
@@ -44,23 +46,32 @@ class _ClientTls(NamedTuple):
 
 
 def warn_about_tls_settings(
-    files: Iterable[_ClientFile], limits: BatchLimits, paths: Sequence[str]
+    files: Iterable[_ClientFile],
+    endpoints: Mapping[str, str],
+    limits: BatchLimits,
+    paths: Sequence[str],
 ) -> list[str]:
     """Test the first files against their new servers, and return a warning for each mismatch.
 
     Blocks for at most the path timeout and twice `TIMEOUT_S`. ``paths`` may configure a proxy.
+    ``endpoints`` maps each verified SERVERNAME, in lowercase, to its servers with their ports. A
+    search of the default ports would hide a TLS failure among the refused connections.
     """
     sample = list(
         islice((file for file in files if not is_value_path(file.path)), MAX_TESTED_FILES)
     )
-    pool = limits.pool(lambda path, _: _read_settings(path), path_of=str)
-    pool.add_all(file.path for file in sample)
-    settings = {path: tls for path, tls in pool.results() if isinstance(tls, _ClientTls)}
+    pool: TimeoutWorkerPool[_ClientFile, _ClientTls | None]
+    pool = limits.pool(lambda file, _: _read_settings(file.path), lambda file: file.path)
+    pool.add_all(sample)
+    settings = {file.path: tls for file, tls in pool.results() if isinstance(tls, _ClientTls)}
     sample = [file for file in sample if file.path in settings]
+
+    def find_problem(file: _ClientFile) -> str:
+        servers = endpoints.get(str(parse_servername(file.new)).lower(), file.new)
+        return _find_problem(servers, settings[file.path], paths)
+
     with ThreadPoolExecutor(MAX_TESTED_FILES) as executor:
-        problems = executor.map(
-            lambda file: _find_problem(file.new, settings[file.path], paths), sample
-        )
+        problems = executor.map(find_problem, sample)
     return [
         escape_unprintable(f"{file.path}: {problem}")
         for file, problem in zip(sample, problems, strict=True)
@@ -112,9 +123,8 @@ def _find_problem(servers: str, settings: _ClientTls, paths: Sequence[str]) -> s
     untrusted = [node for node in nodes if node.outcome == FailureKind.NOT_TRUSTED.value]
     if untrusted and isinstance(settings.trust, ssl.SSLContext):
         return (
-            f"with its CAFILE, this client does not trust {untrusted[0].endpoint}:"
-            f" {untrusted[0].detail}. Deploy a CA file that has the new servers' CA, or correct"
-            " their certificates."
+            f"with this client's CAFILE, {untrusted[0].endpoint} is {untrusted[0].detail}. Deploy a"
+            " CA file that has the new servers' CA, or correct their certificates."
         )
     suspects = {
         position

@@ -4,11 +4,12 @@ import json
 import os
 import socket
 import threading
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
 import pytest
 import trustme
 
+from fakeserver.http.ports import ReservedPort
 from palclient import cli
 from palclient.cli.redirect import tls_warning
 from tests.support.installation import KEY
@@ -138,6 +139,17 @@ def test_every_mode_warns_and_keeps_its_exit_code(fleet):
     assert warning in fleet.redirect()
     assert fleet.servername in path.read_text()
     assert warning in fleet.redirect("--check")
+
+
+def test_server_without_port_is_tested_on_port_that_verification_found(fleet, monkeypatch):
+    fleet.start_server(has_tls=True)
+    fleet.add_client("")
+    with closing(ReservedPort("127.0.0.1", 0)) as unused:
+        ports = (unused.address[1], fleet.server.port)
+        monkeypatch.setattr("palclient.core.topology.DEFAULT_PORTS", ports)
+        fleet.servername = "@127.0.0.1"
+        [note] = fleet.list_notes()
+    assert f"is required by {fleet.server.port}@127.0.0.1" in note
 
 
 def test_only_three_files_are_tested(fleet):

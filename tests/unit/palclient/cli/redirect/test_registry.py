@@ -194,11 +194,13 @@ def test_undo_skips_edited_or_deleted_values_and_restores_others(registry):
 def test_value_edited_during_run_is_not_overwritten(registry, monkeypatch):
     """FLEXnet applications write the value after a checkout."""
     registry[REGISTRY_KEYS[0]][VALUE_NAME] = "1@a"
+
+    def change_value(*_):
+        registry[REGISTRY_KEYS[0]][VALUE_NAME] = "1@a;1@b"
+        return set(), [], {}
+
     # Verification runs between planning and writing.
-    monkeypatch.setattr(
-        "palclient.cli.redirect._verify_servers",
-        lambda *_: registry[REGISTRY_KEYS[0]].update({VALUE_NAME: "1@a;1@b"}),
-    )
+    monkeypatch.setattr("palclient.cli.redirect._verify_servers", change_value)
     assert run_registry_redirect("--verify") == 1
     assert registry[REGISTRY_KEYS[0]][VALUE_NAME] == "1@a;1@b"
 
