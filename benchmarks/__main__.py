@@ -14,6 +14,7 @@ from functools import partial
 from benchmarks import (
     admin,
     baseline,
+    baseline_server,
     campus,
     inputs,
     memory,
@@ -50,6 +51,7 @@ PARTS: dict[str, Callable[[int], Sequence[TimingRow | ValueRow]]] = {
     "runaways": runaways.measure_single_server,
     "runaways-triad": runaways.measure_triad,
     "baseline-warm": baseline.measure_warm_calls,
+    "baseline-server": baseline_server.measure_checkouts,
 }
 
 

@@ -110,7 +110,8 @@ class LicenseServer:
             lock.acquire(files.license, files.server)
             stack.enter_context(lock_state_dir(settings.state_dir))
             vendor = files.license.features[0].vendor
-            debug_log = stack.enter_context(DebugLog(settings.state_dir, vendor).installed())
+            debug_log = DebugLog(settings.state_dir, vendor, use_thread=not files.license.is_triad)
+            stack.enter_context(debug_log.installed())
             if self._wait_for_address:
                 await address_monitor.wait_for_address(
                     files.server, settings.listen, self._stop_requested, self._on_ready

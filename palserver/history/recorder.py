@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import islice
 from pathlib import Path
 
@@ -13,16 +14,19 @@ from palserver import clock
 from palserver.history.denials import CountedEvent
 from palserver.history.file import HOSTS_FILE, HistoryDatabase
 from palserver.history.groups import has_host_groups, host_key, save_groups
-from palserver.history.usage_counter import ALL_USERS, UsageCounter
+from palserver.history.usage_counter import ALL_USERS, UsageCounter, UsageRow
 from palserver.model.clock_trust import ClockJumpMonitor
 from palserver.model.requests import ADDRESS_KEY
 from palserver.model.seats import Record, SeatRecord
 from palserver.state_dir.error_suppressor import ErrorSuppressor
+from palserver.state_dir.file_writer import FileWriter
 
 STEPS_PER_BATCH = 100
 """A batch blocks the event loop for about two milliseconds."""
 
 MAX_BATCH_PAUSE_S = 0.25
+
+SYNC_TIMEOUT_S = 3.0
 
 Change = tuple[Record | None, int]
 """A record, and whether it was added to (1) or removed from (-1) the seat table."""
@@ -36,11 +40,16 @@ class UsageRecorder:
     """
 
     def __init__(
-        self, state_dir: Path, clock_monitor: ClockJumpMonitor, is_store_lagging: Callable[[], bool]
+        self,
+        state_dir: Path,
+        clock_monitor: ClockJumpMonitor,
+        is_store_lagging: Callable[[], bool],
+        file_writer: FileWriter | None = None,
     ) -> None:
         """Set up the per-user and per-host usage counters and their databases."""
         self.user_history = HistoryDatabase(state_dir)
         self.host_history = HistoryDatabase(state_dir, HOSTS_FILE)
+        self._file_writer = file_writer or FileWriter()
         self._clock_monitor = clock_monitor
         self._is_store_lagging = is_store_lagging
         self._epoch_s = clock_monitor.local.trusted_s  # Converts monotonic time to Unix time.
@@ -48,6 +57,7 @@ class UsageRecorder:
         # Hosts are counted even when not persisted, since a config reload may enable that.
         self._by_host = UsageCounter()
         self._persist_hosts = False
+        self._is_write_postponed = False
         self.limits: Mapping[str, int] = {}  # Licensed seats per feature.
         # Pending work, as generators that `flush` advances in small batches.
         self._jobs: deque[Iterator[None]] = deque()
@@ -66,10 +76,14 @@ class UsageRecorder:
         """Save the group definitions for reports, and enable the host history if they need it."""
         self._persist_hosts = has_host_groups(options)
         with self.suppress_errors:
-            save_groups(self.user_history.path.parent, options)
+            self._file_writer.submit(partial(save_groups, self.user_history.path.parent, options))
 
     def close(self) -> None:
-        """Close the files."""
+        """Submit the usage that a slow disk has held back, and close the files."""
+        self._submit_rows()
+        self._file_writer.submit(self._close_files)
+
+    def _close_files(self) -> None:
         with self.suppress_errors:
             self.user_history.close()
             self.host_history.close()
@@ -116,6 +130,14 @@ class UsageRecorder:
                 batch_started_at = clock.elapsed_s()
         self._write()
 
+    async def sync(self) -> bool:
+        """Like `flush`, but also wait for a slow disk. Return whether everything was written."""
+        await self._file_writer.catch_up(SYNC_TIMEOUT_S)
+        await self.flush()
+        is_submitted = not self._is_write_postponed
+        await self._file_writer.catch_up(SYNC_TIMEOUT_S if is_submitted else 0)
+        return is_submitted and not self._file_writer.is_behind and not self.is_failing
+
     async def _pause(self, batch_s: float) -> None:
         """Pause between batches, so that a large site's master can renew its etcd lease.
 
@@ -131,11 +153,26 @@ class UsageRecorder:
         return self._epoch_s + clock.elapsed_s()
 
     def _write(self) -> None:
+        # While the disk is behind, the counters keep adding to one row per day, feature and user.
+        self._is_write_postponed = self._file_writer.is_behind
+        if not self._is_write_postponed:
+            self._submit_rows()
+
+    def _submit_rows(self) -> None:
         wall_s = self._clock_monitor.safe_epoch_s + clock.elapsed_s()
         with self.suppress_errors:
             host_rows = self._by_host.pop_rows()
-            self.user_history.add(self._by_user.pop_rows(), wall_s)
-            self.host_history.add(host_rows if self._persist_hosts else (), wall_s)
+            user_rows = self._by_user.pop_rows()
+            if user_rows or host_rows or self.is_failing:
+                host_rows = host_rows if self._persist_hosts else []
+                self._file_writer.submit(partial(self._add_rows, user_rows, host_rows, wall_s))
+
+    def _add_rows(
+        self, user_rows: Sequence[UsageRow], host_rows: Sequence[UsageRow], wall_s: float
+    ) -> None:
+        with self.suppress_errors:
+            self.user_history.add(user_rows, wall_s)
+            self.host_history.add(host_rows, wall_s)
 
     def _shift_clock(self, seconds: float) -> Iterator[None]:
         self._by_user.shift_clock(seconds)

@@ -330,7 +330,7 @@ class AdminCommandHandler:
         """
         master = self._node.master
         advice = "Run `palclient doctor` to find the cause, then try again."
-        if master is None or master.is_read_only:
+        if master is None or not master.can_store:
             raise PalError("This server cannot release seats right now.", advice=advice)
         result: dict[str, list[object]] = {"removed": [], "borrowed": []}
         held = list(master.held_checkouts())
@@ -362,8 +362,7 @@ class AdminCommandHandler:
         servers, so it is empty on a standalone server.
         """
         self._node.update_history()
-        await self._node.history.flush()
-        is_behind = self._node.history.is_failing
+        is_behind = not await self._node.history.sync()
         missing = (
             ["Recent usage is missing because the history cannot be written."] if is_behind else []
         )

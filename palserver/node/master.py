@@ -6,6 +6,9 @@ between, the next master is missing only grants that no client has received.
 
 Each decision that changes seats is an *operation*, numbered consecutively within the term.
 `RequestDecision.required_write` is the operation that must be committed before responding.
+
+While a write is *stalled*, nothing waits for it, and requests that would add a checkout are
+rejected. This bounds the pending records by the number of checkouts that already exist.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ from palserver.history.recorder import Change
 from palserver.licensing.decision import RequestDecision
 from palserver.licensing.rules.option_rules import OptionsFileRuleIndex, build_option_rules
 from palserver.licensing.service import LicenseRequestDispatcher
+from palserver.licensing.tracking.queue import QUEUED_PREFIX
 from palserver.licensing.tracking.seat_counts import RECOUNT_BATCH_SIZE, HeldSeatCounts
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model import timing
@@ -58,6 +62,7 @@ READ_ONLY = problem_response(
     f"The license server {CANNOT_STORE} right now. See its log for details.",
     retry_after_s=1.0,
 )
+STALLED = replace(READ_ONLY, body={**READ_ONLY.body, "may_have_acted": True})
 
 ResponseFuture = asyncio.Future[ApiResponse]
 
@@ -88,6 +93,7 @@ class MasterRequestProcessor:
         self.term = term.number
         self.next_version = RecordVersion(term.number, 1)
         self.is_read_only = term.is_read_only
+        self._is_stalled = False
         self._store = store
         self._table = term.table
         self._on_commit = on_commit
@@ -97,6 +103,8 @@ class MasterRequestProcessor:
         self._pending_changes: list[Change] = []
         self._pending_events: list[UsageEvent] = []
         self._awaiting_commit: list[tuple[ResponseFuture, RequestDecision]] = []
+        # The uncommitted operation that grants a queued checkout its seats, by checkout ID.
+        self._grants_from_queue: dict[str, int] = {}
         self._has_work = asyncio.Event()
         self._is_stepping_down = False
         self._expiry_timer: asyncio.Handle | None = None
@@ -112,6 +120,20 @@ class MasterRequestProcessor:
         """Whether this server is still master and accepting requests."""
         return not self._is_stepping_down and self._store.is_master()
 
+    @property
+    def can_store(self) -> bool:
+        """Whether the store is neither failing nor stalled."""
+        return not (self.is_read_only or self._is_stalled)
+
+    def set_stalled(self, *, is_stalled: bool) -> None:
+        """Record whether the current write is stalled. If so, respond to the waiting requests."""
+        self._is_stalled = is_stalled
+        if is_stalled:
+            waiting, self._awaiting_commit = self._awaiting_commit, []
+            for future, decision in waiting:
+                if not future.done():
+                    future.set_result(self._build_stall_response(decision))
+
     def count_pending_records(self) -> int:
         """Count the records that are queued for the next batch."""
         return len(self._pending_records)
@@ -123,11 +145,17 @@ class MasterRequestProcessor:
         if self.is_read_only and self._would_write(request):
             future.set_result(READ_ONLY)
             return
+        if self._is_stalled and self._has_only_unknown_ids(request):
+            # A check-in's earlier attempt may have released the seats.
+            future.set_result(STALLED if isinstance(request, Return) else READ_ONLY)
+            return
         if isinstance(request, Checkout) and request.ttl_s and request.ttl_s < MIN_TTL_S:
             request = replace(request, ttl_s=MIN_TTL_S)
         decision = self.service.handle_request(
             request, waited_s=waited_s, now=clock.elapsed_s(), is_read_only=self.is_read_only
         )
+        if isinstance(request, Checkout) and request.queue:
+            self._record_grant_from_queue(request, decision)
         if decision.response.status == HTTPStatus.CONFLICT:
             # Clients treat a denial as final, so delay it until all earlier writes have committed.
             # Otherwise it could be based on grants that are later lost.
@@ -142,6 +170,8 @@ class MasterRequestProcessor:
             self._apply(decision.records, decision.usage_events)
         if self.is_read_only or decision.required_write <= self._committed_op:
             future.set_result(decision.response)
+        elif self._is_stalled:
+            future.set_result(self._build_stall_response(decision))
         else:
             self._awaiting_commit.append((future, decision))
 
@@ -190,7 +220,7 @@ class MasterRequestProcessor:
             self._schedule_expiry()
         self.service.state.config = config
         # Never promise a TTL that cannot be persisted, because the next master would not honor it.
-        self.service.state.extended_ttl_s = 0.0 if self.is_read_only else extended_ttl_s
+        self.service.state.extended_ttl_s = extended_ttl_s if self.can_store else 0.0
         if self._expiry_timer is not None and self._expiry_deadline <= clock.elapsed_s():
             # The timer is overdue: event loop timers pause while the machine is suspended.
             self._expiry_timer.cancel()
@@ -244,6 +274,9 @@ class MasterRequestProcessor:
             self._is_stepping_down = True
             return
         self._committed_op = last_op
+        self._grants_from_queue = {
+            checkout_id: op for checkout_id, op in self._grants_from_queue.items() if op > last_op
+        }
         waiting = self._awaiting_commit
         self._awaiting_commit = []
         for future, decision in waiting:
@@ -274,6 +307,37 @@ class MasterRequestProcessor:
             returns_borrowed_seat = not request.for_s and self.is_held(request.replaces)
             return returns_borrowed_seat or not self.is_held(request.id)
         return isinstance(request, Return)
+
+    def _has_only_unknown_ids(self, request: Request) -> bool:
+        """Whether a request is a checkout or check-in of which nothing is held or queued."""
+        if not isinstance(request, Checkout | Return):
+            return False
+        ids = request.ids if isinstance(request, Return) else (request.id,)
+        return not any(
+            self.is_held(checkout_id) or self.is_held(QUEUED_PREFIX + checkout_id)
+            for checkout_id in ids
+        )
+
+    def _record_grant_from_queue(self, request: Checkout, decision: RequestDecision) -> None:
+        """Remember a grant that replaces a stored queue entry. Call this before applying it."""
+        entry = self._table.first_seat(QUEUED_PREFIX + request.id)
+        is_stored = entry and self.service.state.get_write_number(entry) <= self._committed_op
+        if is_stored and decision.response.status == HTTPStatus.CREATED:
+            self._grants_from_queue[request.id] = decision.required_write
+
+    def _build_stall_response(self, decision: RequestDecision) -> ApiResponse:
+        """Respond to a request that has taken effect in memory, but cannot be confirmed yet.
+
+        A queued client whose turn has come is told to keep waiting, as it still does on disk. An
+        error would make it leave the queue after its timeout.
+        """
+        grant = decision.response.body
+        if grant.get("id") not in self._grants_from_queue:
+            return STALLED
+        state = self.service.state
+        length = state.queue.length(str(grant["feature"])) + 1
+        body = {"id": grant["id"], "position": 1, "of": length, "poll_s": state.queue_poll_s}
+        return ApiResponse(status=HTTPStatus.ACCEPTED.value, body=body)
 
     def _create_service(self, config: NodeConfig) -> LicenseRequestDispatcher:
         """Create the license service, remembering the clock offset to detect later clock jumps."""

@@ -11,6 +11,7 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import asdict, replace
+from functools import partial
 from itertools import count
 from typing import Any
 
@@ -100,7 +101,9 @@ class LicenseServerNode:
             clock.wall_s(), clock.elapsed_s(), read_saved_clock(settings.state_dir)
         )
         self.clock_monitor.update(clock.wall_s(), clock.elapsed_s())
-        self.history = UsageRecorder(settings.state_dir, self.clock_monitor, self.is_store_lagging)
+        self.history = UsageRecorder(
+            settings.state_dir, self.clock_monitor, self.is_store_lagging, debug_log.file_writer
+        )
         self.events = EventLog(settings.state_dir)
         self.denial_counts: Counter[tuple[str, str]] = Counter()
         self._denial_aggregator = DenialAggregator()
@@ -241,6 +244,7 @@ class LicenseServerNode:
         now = clock.elapsed_s()
         master = self.master
         if master:
+            master.set_stalled(is_stalled=self.store.view().is_stalled)
             for poll in self._long_polls.pop_oldest():
                 future = self._long_poll_futures[poll.call.token]
                 if not future.done():
@@ -380,7 +384,7 @@ class LicenseServerNode:
             return "unlicensed"
         if clock.wall_s() >= self.files.certificate_until_s:
             return "certificate_expired"
-        return "read_only" if self.master and self.master.is_read_only else self.state()
+        return "read_only" if self.master and not self.master.can_store else self.state()
 
     def held_checkouts(self) -> Iterable[SeatRecord]:
         """Return the first seat of each checkout known to this server."""
@@ -530,9 +534,10 @@ class LicenseServerNode:
     def update_history(self, *, final: bool = False) -> None:
         """Add the elapsed seat time and the licensed counts to the history, and save the clock."""
         self._history_updated_at = clock.elapsed_s()
-        write_saved_clock(
-            self.settings.state_dir, self.clock_monitor.snapshot(self._history_updated_at)
-        )
+        file_writer = self.debug_log.file_writer
+        if final or not file_writer.is_full:
+            saved_clock = self.clock_monitor.snapshot(self._history_updated_at)
+            file_writer.submit(partial(write_saved_clock, self.settings.state_dir, saved_clock))
         self.history.accrue_time(self._count_licensed_seats(), end_term=final)
 
     def _count_licensed_seats(self) -> dict[str, int]:

@@ -9,6 +9,7 @@ Modules:
     clock_file        the clock state of the last run
     password          the console's password hash
     debug_log         the server log
+    file_writer       writing the log and the history without waiting for a stalled disk
     stderr_writer     non-blocking output to stderr
     error_suppressor  keeping logging errors from stopping the server
 """

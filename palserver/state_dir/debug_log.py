@@ -8,6 +8,7 @@ import sys
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from io import TextIOWrapper
 from logging.handlers import RotatingFileHandler
 from pathlib import Path
@@ -17,6 +18,7 @@ from palclient.platforms.files import open_private
 from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import escape_unprintable
 from palserver.state_dir.error_suppressor import ErrorSuppressor
+from palserver.state_dir.file_writer import FileWriter, ThreadedFileWriter
 from palserver.state_dir.stderr_writer import StderrWriter
 
 MAX_FILE_BYTES = 10 * 1024 * 1024
@@ -25,12 +27,19 @@ MAX_LINE_LENGTH = 2_000
 
 
 class DebugLog(RotatingFileHandler):
-    """Writes ``debug.log`` and rotates it. A failed write never stops the server."""
+    """Writes ``debug.log`` and rotates it. A failed write never stops the server.
 
-    def __init__(self, state_dir: Path, vendor: str) -> None:
+    Attributes:
+        file_writer: Performs the file operations. The server's other logs share it.
+    """
+
+    def __init__(self, state_dir: Path, vendor: str, *, use_thread: bool = False) -> None:
+        """Open the log. With ``use_thread``, a stalled disk does not block its callers."""
         super().__init__(state_dir / "debug.log", maxBytes=MAX_FILE_BYTES, backupCount=BACKUP_COUNT)
         self._vendor = vendor
-        self._stderr = StderrWriter(sys.stderr)
+        self.file_writer = ThreadedFileWriter() if use_thread else FileWriter()
+        self._stderr = StderrWriter(sys.stderr, files_can_block=use_thread)
+        self._dropped_lines = 0
         self._last_timestamp_hour: tuple[int, ...] = ()
         self._suppress_errors = ErrorSuppressor("the log")
 
@@ -45,11 +54,13 @@ class DebugLog(RotatingFileHandler):
             yield self
         except PalError as error:
             # The CLI prints fatal errors, but a service has no visible output, so log them too.
-            self._append(
+            self._submit(
                 self._add_timestamps([f"ERROR: {line}" for line in str(error).splitlines()])
             )
             raise
         finally:
+            self._report_dropped_lines()
+            self.file_writer.close()
             logging.root.removeHandler(self)
             self._stderr.close()
             with suppress(OSError):
@@ -67,11 +78,29 @@ class DebugLog(RotatingFileHandler):
         with self._suppress_errors:
             text = self._add_timestamps(lines)
             with self._suppress_errors:  # Write to stderr even if the file fails.
-                self._append(text)
+                self._submit(text)
             self._stderr.write(text)
 
     def reopen(self) -> None:
         """Start a new log file if the current one was moved or deleted, as by logrotate."""
+        if not self.file_writer.is_behind:  # The server calls this every second.
+            self._report_dropped_lines()
+            self.file_writer.submit(self._reopen_if_moved)
+
+    def _submit(self, text: str) -> None:
+        """Have ``text`` appended to the file, or count its lines if the backlog is full."""
+        if self.file_writer.is_full:
+            self._dropped_lines += text.count("\n")
+        else:
+            self.file_writer.submit(partial(self._append, text))
+
+    def _report_dropped_lines(self) -> None:
+        count, self._dropped_lines = self._dropped_lines, 0
+        if count:
+            line = f"WARNING: {count} lines were omitted because the disk was too slow."
+            self.file_writer.submit(partial(self._append, self._add_timestamps([line])))
+
+    def _reopen_if_moved(self) -> None:
         with suppress(OSError):
             if self.stream and os.path.samestat(
                 os.fstat(self.stream.fileno()), Path(self.baseFilename).stat()

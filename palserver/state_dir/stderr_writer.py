@@ -25,8 +25,11 @@ class StderrWriter:
     ``stream`` is None in a Windows service, which has no standard error.
     """
 
-    def __init__(self, stream: TextIO | None) -> None:
-        """Start a writer thread if ``stream`` can block, so that it cannot stall the caller."""
+    def __init__(self, stream: TextIO | None, *, files_can_block: bool = False) -> None:
+        """Start a writer thread if ``stream`` can block, so that it cannot stall the caller.
+
+        With ``files_can_block``, that includes a regular file, whose disk may stall.
+        """
         self._stream = stream
         self._condition = threading.Condition()
         self._queue: list[str] = []
@@ -34,7 +37,8 @@ class StderrWriter:
         self._dropped_lines = 0  # Discarded because the buffer was full.
         self._is_closed = False
         self._thread: threading.Thread | None = None
-        if stream is not None and _can_block(stream):
+        self._is_file = files_can_block and stream is not None and _is_regular_file(stream)
+        if stream is not None and (self._is_file or _can_block(stream)):
             self._thread = threading.Thread(target=self._run_writer, args=(stream,), daemon=True)
             self._thread.start()
 
@@ -60,12 +64,15 @@ class StderrWriter:
                 self._condition.wait_for(lambda: not self._buffered_chars, WRITE_TIMEOUT_S)
 
     def close(self) -> None:
-        """Stop the writer thread, waiting up to `CLOSE_TIMEOUT_S` for it to drain the queue."""
+        """Stop the writer thread, waiting up to `CLOSE_TIMEOUT_S` for it to drain the queue.
+
+        A file gets as long as its disk needs, like the server's other files.
+        """
         with self._condition:
             self._is_closed = True
             self._condition.notify_all()
         if self._thread is not None:
-            self._thread.join(CLOSE_TIMEOUT_S)
+            self._thread.join(None if self._is_file else CLOSE_TIMEOUT_S)
 
     def _run_writer(self, stream: TextIO) -> None:
         """Write queued text to ``stream`` until closed. Runs in the background thread."""
@@ -106,6 +113,12 @@ def _can_block(stream: TextIO) -> bool:
     with suppress(OSError, ValueError):
         mode = os.fstat(stream.fileno()).st_mode
         return stream.isatty() or stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)
+    return False
+
+
+def _is_regular_file(stream: TextIO) -> bool:
+    with suppress(OSError, ValueError):
+        return stat.S_ISREG(os.fstat(stream.fileno()).st_mode)
     return False
 
 

@@ -51,6 +51,7 @@ class ClusterView:
         yields_to: The ``port@host`` of each server whose presence blocks the election.
         standalone_term: The highest term in which a triad server was seen running standalone.
         is_ready: Whether this server is ready for a failover.
+        is_stalled: Whether a write is taking so long that clients should not wait for it.
     """
 
     cluster: str
@@ -68,6 +69,7 @@ class ClusterView:
     yields_to: tuple[str, ...] = ()
     standalone_term: int = 0
     is_ready: bool = True
+    is_stalled: bool = False
 
 
 class SeatStore(Protocol):

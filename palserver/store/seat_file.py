@@ -67,7 +67,7 @@ log = logging.getLogger("palserver")
 
 
 class SeatDatabase:
-    """The seat database of a state directory. All methods block."""
+    """The seat database of a state directory. All methods block, and must not overlap."""
 
     def __init__(self, state_dir: Path, *, for_import: bool = False) -> None:
         """Open or create the seat database, and start a new term as master.
@@ -85,7 +85,7 @@ class SeatDatabase:
             create_private_database(self.path)
             if self._last_commit is not None and not self.path.stat().st_size:
                 raise ValueError("it is missing or empty")
-            self._db = sqlite3.connect(self.path, timeout=LOCK_TIMEOUT_S)
+            self._db = sqlite3.connect(self.path, timeout=LOCK_TIMEOUT_S, check_same_thread=False)
             cleanup.callback(self._db.close)
             self.cluster, self.term = self._load_or_create_cluster()
             self.begin_term()

@@ -1,7 +1,8 @@
 """The store of a standalone server, which is always master.
 
-Writes block the event loop, so requests that arrive in the meantime form the next batch. While the
-disk is unwritable, the server runs in a read-only term.
+Commits run in a thread, so that a slow disk does not delay renewals. Requests that arrive in the
+meantime form the next batch. While the disk is unwritable, the server runs in a read-only term. A
+commit that is merely slow keeps its term, and with it the check-ins and the queue in memory.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import asyncio
 import logging
 import sqlite3
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 
@@ -22,9 +24,18 @@ from palserver.store.seat_file import SeatDatabase
 
 RETRY_INTERVAL_S = 1.0
 
+STALL_THRESHOLD_S = 5.0
+"""Half of a client's default timeout, so that it learns the cause before it gives up."""
+
 DISK_WRITE_ALERT = Alert(
     kind="store",
     text="The server cannot write to its disk and can only renew leases. Free up disk space.",
+)
+
+DISK_STALL_ALERT = Alert(
+    kind="store",
+    text="The server's disk is not responding, so the server cannot grant seats. It still renews"
+    " leases. Check the disk, and whether a backup or snapshot is running.",
 )
 
 log = logging.getLogger("palserver")
@@ -41,13 +52,19 @@ class SqliteStore:
         )
         self._is_master = False
         self._retry_timer: asyncio.TimerHandle | None = None
+        self._running_retry: asyncio.Future[None] | None = None
+        # Not the default executor, which other work fills while the disk is stalled.
+        self._executor = ThreadPoolExecutor(1, thread_name_prefix="seat-store")
 
     async def become_master(self, features: Mapping[str, int]) -> MasterTerm:
         """Load the seat table and start serving, read-only if the disk is currently unwritable."""
+        # Yield only if the thread is using the database, since there is no master in the meantime.
+        while self._running_retry:
+            await asyncio.wait([self._running_retry])
         if self._is_master and not self._is_disk_unwritable:
             # Records are versioned by (election term, counter). The counter restarts on reelection,
             # so the term must increase for new writes to sort after the stored ones.
-            self._begin_term()
+            self._begin_term(self._database.begin_term)
         table = SeatTable(features, self._database.records(), now=clock.elapsed_s())
         self._is_master = True
         return MasterTerm(
@@ -61,16 +78,21 @@ class SqliteStore:
 
     async def write(self, records: Sequence[Record]) -> None:
         """Persist records. On failure, alert the administrator and poll the disk for recovery."""
+        loop = asyncio.get_running_loop()
+        stall_timer = loop.call_later(STALL_THRESHOLD_S, self._set_stalled, True)
         try:
-            self._database.write(records)
+            await loop.run_in_executor(self._executor, self._database.write, records)
         except sqlite3.Error as error:
-            self._view = replace(self._view, alerts=(DISK_WRITE_ALERT,))
-            self._retry_later()
+            self._on_write_error()
             raise StoreError(
                 f"Cannot write {self._database.path}: {error}.",
                 advice="Free up disk space, or check the disk for errors. Checkouts will then"
                 " resume automatically.",
             ) from error
+        finally:
+            stall_timer.cancel()
+        if self._view.is_stalled:
+            self._set_stalled(False)
 
     def is_master(self) -> bool:
         """See `SeatStore`."""
@@ -81,30 +103,47 @@ class SqliteStore:
         return self._view
 
     async def close(self) -> None:
-        """See `SeatStore`."""
+        """See `SeatStore`. Waits for a commit or a retry that is still running."""
         if self._retry_timer is not None:
             self._retry_timer.cancel()
-        self._database.close()
+        if self._running_retry:
+            self._running_retry.remove_done_callback(self._finish_retry)
+            self._running_retry.cancel()
+        await asyncio.get_running_loop().run_in_executor(self._executor, self._database.close)
+        self._executor.shutdown()
 
-    def _retry_later(self) -> None:
+    def _set_stalled(self, is_stalled: bool, /) -> None:  # noqa: FBT001 - timers pass no keywords
+        alerts = (DISK_STALL_ALERT,) if is_stalled else ()
+        self._view = replace(self._view, is_stalled=is_stalled, alerts=alerts)
+        self.on_change()
+
+    def _on_write_error(self) -> None:
+        """Alert the administrator, and schedule a retry."""
+        self._view = replace(self._view, is_stalled=False, alerts=(DISK_WRITE_ALERT,))
         self._retry_timer = asyncio.get_running_loop().call_later(
-            RETRY_INTERVAL_S, self._try_new_term
+            RETRY_INTERVAL_S, self._start_retry
         )
 
-    def _try_new_term(self) -> None:
-        """Probe the disk by storing a new term, and leave read-only mode if that succeeds."""
-        if self._begin_term():
+    def _start_retry(self) -> None:
+        """Probe the disk by storing a new term."""
+        loop = asyncio.get_running_loop()
+        self._running_retry = loop.run_in_executor(self._executor, self._database.begin_term)
+        self._running_retry.add_done_callback(self._finish_retry)
+
+    def _finish_retry(self, retry: asyncio.Future[None]) -> None:
+        """Leave read-only mode if the new term was stored."""
+        self._running_retry = None
+        if self._begin_term(retry.result):
             log.info("%s is writable again.", self._database.path)
             self._is_master = False
             self.on_change()
 
-    def _begin_term(self) -> bool:
-        """Persist a new term number. On failure, alert, schedule a retry and return False."""
+    def _begin_term(self, store_term: Callable[[], None]) -> bool:
+        """Adopt the term that ``store_term`` persists. If that fails, alert and return False."""
         try:
-            self._database.begin_term()
+            store_term()
         except sqlite3.Error:
-            self._view = replace(self._view, alerts=(DISK_WRITE_ALERT,))
-            self._retry_later()
+            self._on_write_error()
             return False
         self._view = replace(self._view, term=self._database.term, alerts=())
         self._retry_timer = None

@@ -70,18 +70,22 @@ def test_grant_is_synced_to_disk_before_response(server, tmp_path):
     """Only a power failure would reveal a missing fsync, so inspect the system calls."""
     trace = tmp_path / "trace"
     syscall_filter = "trace=pwrite64,fsync,fdatasync,write,writev,sendto"
-    server.start(
-        command_prefix=["strace", "-D", "-y", "-s", "99", "-o", str(trace), "-e", syscall_filter]
-    )
+    options = ["-D", "-f", "-y", "-s", "99", "-o", str(trace), "-e", syscall_filter]
+    server.start(command_prefix=["strace", *options])
     assert server.checkout().status == 201
 
     wait_until(lambda: "HTTP/1.1 201" in trace.read_text(), "the trace")
     trace_before_response = (
         trace.read_text().partition("listens on")[2].partition("HTTP/1.1 201")[0]
     )
-    wal_syscalls = re.findall(r"^(\w+)\(\d+<.*/seats.db-wal>", trace_before_response, re.MULTILINE)
-    assert wal_syscalls[0] == "pwrite64"
-    assert wal_syscalls[-1].endswith("sync") is True
+    wal_pattern = r"^(\d+) +(\w+)\(\d+<.*/seats.db-wal>"
+    wal_syscalls = list(re.finditer(wal_pattern, trace_before_response, re.MULTILINE))
+    assert wal_syscalls[0][2] == "pwrite64"
+    thread, last_syscall = wal_syscalls[-1].groups()
+    assert last_syscall.endswith("sync") is True
+    # It must have returned, not just begun. strace splits a call that another thread interrupts.
+    rest = trace_before_response[wal_syscalls[-1].start() :]
+    assert re.search(rf"^{thread} .*{last_syscall}.* = 0$", rest, re.MULTILINE)
 
 
 def test_lease_survives_server_restart(server, monkeypatch):

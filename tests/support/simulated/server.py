@@ -2,6 +2,7 @@
 
 import asyncio
 import contextvars
+import sqlite3
 import uuid
 from contextlib import closing
 from dataclasses import replace
@@ -15,10 +16,26 @@ from palserver.history.file import read_rows
 from palserver.model.requests import Checkout, ClientCall, Renew, Return, Status
 from palserver.process import _create_node
 from palserver.state_dir.debug_log import DebugLog
+from palserver.store.seat_file import SeatDatabase
 
 HOUR_S = 3600.0
 DAY_S = 86_400.0
 START_S = datetime(2030, 3, 1, 12, tzinfo=UTC).timestamp()
+
+
+class InlineCommitLoop(asyncio.SelectorEventLoop):
+    """Commits seats without a thread, for which `SimulatedServer.advance` would not wait."""
+
+    def run_in_executor(self, executor, func, *args):
+        """Call a method of the seat database immediately, and anything else in a thread."""
+        if not isinstance(getattr(func, "__self__", None), SeatDatabase):
+            return super().run_in_executor(executor, func, *args)
+        future = self.create_future()
+        try:
+            future.set_result(func(*args))
+        except sqlite3.Error as error:
+            future.set_exception(error)
+        return future
 
 
 class SimulatedServer:
@@ -46,7 +63,7 @@ class SimulatedServer:
         self.settings.state_dir.mkdir(parents=True)
         self.write_license(*lines)
         self.node = None
-        self._runner = asyncio.Runner()
+        self._runner = asyncio.Runner(loop_factory=InlineCommitLoop)
         self._context = contextvars.copy_context()
         virtual_clock = clock.Clock(self.wall_s, lambda: self.true_time_s - self._boot_time_s)
         self._context.run(clock.CLOCK_OVERRIDE.set, virtual_clock)

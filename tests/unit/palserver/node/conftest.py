@@ -4,8 +4,9 @@ import pytest
 
 from tests.support.simulated.configured_server import other_servers_unreachable
 from tests.support.simulated.server import SimulatedServer
+from tests.support.virtual_time import virtual_loop
 
-__all__ = ["other_servers_unreachable"]
+__all__ = ["other_servers_unreachable", "virtual_loop"]
 
 
 @pytest.fixture

@@ -289,7 +289,7 @@ def test_expiry_timer_is_set_for_end_of_each_lease(server):
     for lease_id in "ab":
         with patch.object(loop, "call_later") as call_later:
             server.checkout(lease_id)
-        delay_s, expire = call_later.call_args.args
+        delay_s, expire = call_later.call_args_list[0].args  # The commit sets another timer.
         assert delay_s == pytest.approx(with_drift_margin_s(120), abs=1)
         server.true_time_s += delay_s + 1
         server.call(expire)

@@ -2,6 +2,7 @@
 
 import asyncio
 import sqlite3
+import threading
 from unittest.mock import patch
 
 import pytest
@@ -87,3 +88,45 @@ def test_close_stops_retries_and_closes_database(tmp_path, virtual_loop):
         virtual_loop.advance(3 * sqlite.RETRY_INTERVAL_S)
     begin_term.assert_not_called()
     assert not (tmp_path / f"{SEATS_FILE}-wal").exists()
+
+
+@pytest.mark.parametrize("next_call", ["become_master", "close"])
+def test_database_is_not_used_until_running_retry_has_finished(tmp_path, monkeypatch, next_call):
+    monkeypatch.setattr(sqlite, "RETRY_INTERVAL_S", 0)
+    retry_started = threading.Event()
+    disk_responds = threading.Event()
+
+    def hang_and_fail():
+        retry_started.set()
+        disk_responds.wait(10)
+        raise sqlite3.OperationalError
+
+    async def scenario():
+        with fail_in("write"), pytest.raises(StoreError):
+            await store.write([make_seat(0, op=1)])
+        await asyncio.to_thread(retry_started.wait, 10)
+        call = store.close() if next_call == "close" else store.become_master({})
+        task = asyncio.create_task(call)
+        await asyncio.sleep(0)
+        assert not task.done()
+        monkeypatch.setattr(sqlite, "RETRY_INTERVAL_S", 60)
+        disk_responds.set()
+        await task
+        if next_call != "close":
+            await store.close()
+
+    store = SqliteStore(tmp_path)
+    store._database.begin_term = hang_and_fail
+    asyncio.run(scenario())
+
+
+def test_commit_runs_outside_event_loop_and_default_executor(tmp_path):
+    async def scenario():
+        await store.write([make_seat(0, op=1)])
+        await store.close()
+
+    threads = []
+    store = SqliteStore(tmp_path)
+    store._database.write = lambda _records: threads.append(threading.current_thread().name)
+    asyncio.run(scenario())
+    assert threads == ["seat-store_0"]

@@ -1,0 +1,72 @@
+"""Compare a single server with an earlier commit's: ``make bench BASELINE=COMMIT``. Linux only."""
+
+import os
+import sys
+import tempfile
+import time
+from contextlib import ExitStack
+from functools import partial
+from itertools import count, islice
+from pathlib import Path
+
+from benchmarks import load
+from benchmarks.pairs import measure_pairs
+from benchmarks.server import COOLDOWN_S, LOAD_S, SEATS, TTL_S
+from benchmarks.throttle import process_cpu_s
+from tests.support.processes.servers import ServerProcess
+
+CLIENTS = 32
+CHECKOUTS = 200
+
+_client_numbers = count()
+
+
+def measure_checkouts(rounds):
+    """Compare the CPU time of a checkout and check-in with one client, and the throughput."""
+    baseline_python = os.environ.get("BASELINE_PYTHON")
+    if not baseline_python:
+        return []
+    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+        servers = [
+            _start_server(stack, Path(directory, name), python)
+            for name, python in (("current", sys.executable), ("baseline", baseline_python))
+        ]
+        return [
+            measure_pairs(
+                rounds,
+                *(partial(_measure_cpu_s, server) for server in servers),
+                label="server CPU per checkout and check-in : baseline",
+                target="",
+            ),
+            measure_pairs(
+                rounds,
+                *(partial(_measure_under_load_s, server) for server in servers),
+                label=f"time for the same with {CLIENTS} clients : baseline",
+                target="",
+            ),
+        ]
+
+
+def _start_server(stack, directory, python):
+    server = stack.enter_context(ServerProcess(directory))
+    server.write_license(X=f"permanent {SEATS}")
+    # Replace the interpreter. With -P, it does not import palserver from the working directory.
+    launcher = ["sh", "-c", 'shift && exec "$0" -P "$@"', python]
+    return server.start("--ttl", TTL_S, discard_log=True, command_prefix=launcher)
+
+
+def _make_client():
+    return load.checkout_requests(next(_client_numbers), with_checkins=True)
+
+
+def _measure_cpu_s(server):
+    before_s = process_cpu_s(server.process.pid)
+    list(load.send_concurrently(server.port, [islice(_make_client(), 2 * CHECKOUTS)]))
+    time.sleep(COOLDOWN_S)  # Include the history and the events, which are written later.
+    return (process_cpu_s(server.process.pid) - before_s) / CHECKOUTS
+
+
+def _measure_under_load_s(server):
+    time.sleep(COOLDOWN_S)
+    clients = [_make_client() for _ in range(CLIENTS)]
+    return 2 / load.measure_response_rate(server.port, clients, LOAD_S)
