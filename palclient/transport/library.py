@@ -27,4 +27,11 @@ except ImportError:
 
 import httpx
 
+# Likewise, the host may have httpx 1.x, which has a different interface.
+if not hasattr(httpx, "BaseTransport"):
+    raise ConfigError(
+        f"httpx {httpx.__version__} is not supported by palclient: {httpx.__file__}",
+        advice="Install httpx 0.28 there, or remove httpx so that a bundled one applies.",
+    )
+
 __all__ = ["NetworkStream", "SyncBackend", "httpcore", "httpx"]

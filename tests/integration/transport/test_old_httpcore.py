@@ -1,4 +1,4 @@
-"""A plugin's host can have an httpcore that is older than palclient requires."""
+"""A plugin's host can have an httpcore that is too old, or an httpx that is too new."""
 
 import importlib.util
 import sys
@@ -32,3 +32,10 @@ def test_network_classes_are_found_in_backends_package(monkeypatch):
 def test_httpcore_without_network_classes_is_named_in_error(monkeypatch):
     with pytest.raises(ConfigError, match=r"httpcore 0\.13\.7 .*/host/httpcore"):
         import_library(monkeypatch)
+
+
+def test_httpx_1_is_named_in_error(monkeypatch):
+    httpx = SimpleNamespace(__version__="1.0.1", __file__="/host/httpx/__init__.py")
+    monkeypatch.setitem(sys.modules, "httpx", httpx)
+    with pytest.raises(ConfigError, match=r"httpx 1\.0\.1 .*/host/httpx"):
+        library.__spec__.loader.exec_module(importlib.util.module_from_spec(library.__spec__))
