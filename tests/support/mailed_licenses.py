@@ -15,7 +15,7 @@ from unittest.mock import patch
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from palclient import ConfigError, LocalLicenseRefused, install_license, read_license_file
+from palclient import ConfigError, LocalLicenseRefused, install_license, read_license_file, secrecy
 from palclient.licenses.file import line_restorer
 from palclient.licenses.file.signing import SigningKey
 from palclient.licenses.file.text_signing import sign_license
@@ -75,7 +75,12 @@ def corrupt_license(fuzz_input):
 def assert_bounded_work(size_bytes):
     """Fail if the block exceeds a budget of function calls that is linear in the input size."""
     profiler = cProfile.Profile()
-    with patch.object(line_restorer, "MAX_GUESSED_CHARACTERS", MAX_GUESSED_CHARACTERS), profiler:
+    with (
+        patch.object(line_restorer, "MAX_GUESSED_CHARACTERS", MAX_GUESSED_CHARACTERS),
+        # Each message is searched for every access key that earlier tests have registered.
+        patch.object(secrecy, "_registered_keys", ()),
+        profiler,
+    ):
         yield
     calls = sum(entry.callcount for entry in profiler.getstats())
     assert (
