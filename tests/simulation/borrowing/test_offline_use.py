@@ -3,6 +3,8 @@
 import pytest
 
 from palclient import SeatsTaken, TriadUnavailable
+from palclient.client.sources.borrowed import files, offline_use
+from palclient.values import replace
 from tests.simulation.borrowing.helpers import imitate_old_server
 from tests.support.simulated.borrowing import HOUR_S, config_error_reason
 from tests.support.simulated.clients import TTL_S
@@ -34,6 +36,44 @@ def test_processes_in_same_dup_group_share_borrowed_seat(make_borrower):
     first_lease.checkin()
     second_lease.return_borrowed()
     assert borrower.used_and_borrowed_counts() == (1, 0)
+
+
+def lock_as_starting_worker():
+    """Take the shared lock with which a worker tests whether its group is using the seat."""
+    [store] = files.iter_stored_seats()
+    assert store._use_lock.acquire(shared=True)
+    return store
+
+
+def test_new_borrowed_seat_is_usable_while_another_worker_probes_it(make_borrower):
+    borrower = make_borrower(dup_group="UH")
+    borrower.start_client().borrow("F", for_s=HOUR_S)
+    other_worker = lock_as_starting_worker()
+    assert borrower.checkout(offline="prefer").is_borrowed
+    other_worker.release()
+
+
+def test_probe_lets_workers_share_seat_that_another_group_borrowed(make_borrower):
+    borrower = make_borrower(seats=2, dup_group="UHD")
+    borrower.start_client(display=":0").borrow("F", for_s=HOUR_S)
+    # This checkout only probes the borrowed seat, because the pool has a free one.
+    assert not borrower.checkout(display=":1").is_borrowed
+    other_worker = lock_as_starting_worker()
+    assert borrower.checkout(display=":1", offline="prefer").is_borrowed
+    other_worker.release()
+
+
+def test_probe_leaves_group_of_other_computer_unchanged(make_borrower, monkeypatch):
+    """A shared home directory may not show that the other computer has locked its seat."""
+    borrower = make_borrower(seats=2, dup_group="UHD")
+    borrower.start_client(display=":0").borrow("F", for_s=HOUR_S)
+    [lock_path] = files.get_directory().glob("*.lock")
+    group = lock_path.read_bytes()
+
+    other_owner = replace(files.get_owner(), machine="another computer")
+    monkeypatch.setattr(offline_use, "get_owner", lambda _seat: other_owner)
+    borrower.checkout(display=":1")
+    assert lock_path.read_bytes() == group
 
 
 def test_checkout_prefers_free_seat_to_unused_borrowed_seat(make_borrower):

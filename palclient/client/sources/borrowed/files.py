@@ -258,16 +258,25 @@ class BorrowedSeatStore:
         ``group`` identifies the processes that may share a seat under the license's DUP_GROUP rule.
         The downgrade is not atomic: returns False if another process took the seat in between.
         """
+        if not self.write_group(group):
+            return True  # The seat cannot be shared, so keep the exclusive lock.
+        return self.lock_shared(group)
+
+    def write_group(self, group: str) -> bool:
+        """Record which processes may share the seat. Requires the exclusive lock.
+
+        Returns False if there is no group or no lock file, or if the disk is full.
+        """
         lock_file = self._use_lock.file
         if lock_file is None or not group:
-            return True
+            return False
         try:
             if not _contains_group(lock_file, group):
                 lock_file.truncate(0)
                 lock_file.write(group.encode())
         except OSError:
-            return True  # The disk is full, so keep the exclusive lock.
-        return self.lock_shared(group)
+            return False
+        return True
 
     def lock_shared(self, group: str) -> bool:
         """Take a shared lock on a seat that other processes are using. Returns True on success.

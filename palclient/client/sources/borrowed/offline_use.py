@@ -313,12 +313,17 @@ def is_shared_seat_in_use(session: ClusterSession, request: CheckoutRequest) -> 
         if not is_confirmed:
             continue
         group = seat.sharing_key(request.holder)
+        if not group:
+            continue
         try:
             # The group is using the seat if an exclusive lock fails but a shared one succeeds.
-            if group and not seat_file.lock_exclusive() and seat_file.lock_shared(group):
-                problem = _check_seat(session, seat_file, request)
-                if not problem:
-                    return True
+            if seat_file.lock_exclusive():
+                # This probe locks out processes that start with it, so let them share the seat.
+                # Skip another computer's seat, whose lock a shared home directory may not show.
+                if not find_problem(None, seat):
+                    seat_file.write_group(group)
+            elif seat_file.lock_shared(group) and not _check_seat(session, seat_file, request):
+                return True
         finally:
             seat_file.release()
     return False

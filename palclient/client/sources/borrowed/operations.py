@@ -211,6 +211,8 @@ def _borrow_new_seat(
     try:
         store = _store_pending_seat(request)
         reply = yield from _send_borrow_request(sender, request, store)
+        # Workers that start together may never get the exclusive lock that writing the group needs.
+        store.write_group(store.seat.sharing_key(request.checkout.holder))
         borrowed_seat = offline_use.describe_seat(session.verifier, store)
         if record is not None and (reply.has_replaced or not request.replaces):
             keep_locked = store.downgrade_to_shared(store.seat.sharing_key(record.holder))
