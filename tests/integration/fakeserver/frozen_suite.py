@@ -21,8 +21,9 @@ YEAR = datetime.now(UTC).year
 PAST = "2001-02-03"
 FUTURE = f"{YEAR + 3}-02-03"
 # With the default TTL of 3 s, a lease could expire during a failover on a busy machine.
-SETTINGS = {"features": {"F": 1}, "heartbeat_s": 0.3, "ttl_s": 60}
-WAIT_TIMEOUT_S = 20.0
+SETTINGS = {"features": {"F": 1}, "heartbeat_s": 0.3, "ttl_s": 15}
+# If a stall interrupts a new triad's first election, it has no master for one TTL.
+WAIT_TIMEOUT_S = 30.0
 
 with_both_backends = pytest.mark.parametrize("in_process", [True, False])
 
@@ -94,7 +95,8 @@ def _frozen_time():
         yield
 
 
-@pytest.mark.triad(**SETTINGS)
+# The fixture waits only 15 s for the first master, so it needs a shorter TTL.
+@pytest.mark.triad(**SETTINGS | {"ttl_s": 8})
 @pytest.mark.usefixtures("_frozen_time")
 @pytest.mark.parametrize("triad_state", ["started", "reset"])
 def test_triad_fixtures_work_with_frozen_time(triad, triad_ini, triad_state):  # noqa: ARG001 - the second test reuses it
