@@ -1,4 +1,4 @@
-"""Draw sample pages in a real dialog window, and measure them. Run by ``test_accessibility.py``.
+"""Draw sample pages in a real dialog window, and measure them. Run by ``open_viewer``.
 
 The arguments are the toolkit and the font size in points. Each line of input is evaluated, and its
 result is printed as JSON. Rectangles are (left, top, right, bottom) in screen coordinates.
@@ -7,6 +7,7 @@ result is printed as JSON. Rectangles are (left, top, right, bottom) in screen c
 import importlib
 import json
 import sys
+import weakref
 from types import SimpleNamespace
 
 from palclient import install_translation
@@ -114,6 +115,32 @@ class QtViewer:
         """Return whether the window manager has reported the window's frame."""
         dialog = self.view._window.dialog
         return dialog.frameSize() != dialog.size()
+
+    def disconnect_monitor(self):
+        """Leave only an empty placeholder screen, as Qt does on Wayland."""
+        gui = sys.modules[self._widgets.__name__.replace("QtWidgets", "QtGui")]
+        empty_area = type(self._application.primaryScreen().geometry())()
+        placeholder = SimpleNamespace(availableGeometry=lambda: empty_area)
+        gui.QGuiApplication.screenAt = lambda _point: None
+        gui.QGuiApplication.primaryScreen = lambda: placeholder
+
+    def measure_size(self):
+        """Return the window's width and height."""
+        dialog = self.view._window.dialog
+        return dialog.width(), dialog.height()
+
+    def force_size(self, width, height):
+        """Resize the window regardless of its fixed size, as a Wayland compositor can."""
+        handle = self.view._window.dialog.windowHandle()
+        handle.setGeometry(handle.x(), handle.y(), width, height)
+        self._application.processEvents()
+        return self.measure_size()
+
+    def is_freed_by_close(self):
+        """Close the dialog, and return whether its Python object is gone."""
+        window = weakref.ref(self.view._window)
+        self.view.close()
+        return window() is None
 
     def is_error_whole(self):
         """Return whether the error's label is high enough for its text."""

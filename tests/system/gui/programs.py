@@ -12,6 +12,7 @@ import json
 import os
 import platform
 import subprocess
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -344,3 +345,19 @@ product = palclient.Product("Sketch", icon={path!r})
 real_init = InitialCheckout.__init__
 InitialCheckout.__init__ = lambda *arguments: real_init(*arguments[:-1], product)
 """
+
+
+@contextmanager
+def open_viewer(screen_context, toolkit, font_size):
+    """Run ``page_viewer.py``, and yield a function that evaluates an expression in it."""
+    arguments = ("tests.system.gui.page_viewer", toolkit, str(font_size))
+    with (
+        screen_context as screen,
+        PythonProcess(*arguments, module=True, environment=screen) as child,
+    ):
+
+        def evaluate(expression):
+            child.send_line(expression)
+            return json.loads(child.wait_for_line("result ").removeprefix("result "))
+
+        yield evaluate

@@ -1,35 +1,16 @@
 """The dialog with large text, small screens and long labels, and what it tells a screen reader."""
 
-import json
-from contextlib import contextmanager
-
 import pytest
 
-from tests.support.processes.children import PythonProcess, wait_until
+from tests.support.processes.children import wait_until
 from tests.support.processes.virtual_screen import screen_with_window_manager, virtual_screen
-from tests.system.gui.programs import PYQT5, every_toolkit
+from tests.system.gui.programs import PYQT5, every_toolkit, open_viewer
 
 pytestmark = pytest.mark.slow
 
 LAPTOP_SIZE = (1366, 768)
 NETBOOK_SIZE = (1024, 600)
 qt6_and_qt5 = pytest.mark.parametrize("toolkit", ["PySide6", PYQT5], indirect=True)
-
-
-@contextmanager
-def open_viewer(screen_context, toolkit, font_size):
-    """Run ``page_viewer.py``, and yield a function that evaluates an expression in it."""
-    arguments = ("tests.system.gui.page_viewer", toolkit, str(font_size))
-    with (
-        screen_context as screen,
-        PythonProcess(*arguments, module=True, environment=screen) as child,
-    ):
-
-        def evaluate(expression):
-            child.send_line(expression)
-            return json.loads(child.wait_for_line("result ").removeprefix("result "))
-
-        yield evaluate
 
 
 def show_on_screen(evaluate, page_name, screen_size):

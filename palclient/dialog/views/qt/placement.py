@@ -8,6 +8,8 @@ from palclient.dialog.views.screen_fit import TITLE_BAR_HEIGHT, GrowthTracker
 
 # An estimate for the left and right borders together, like ``TITLE_BAR_HEIGHT``.
 _BORDERS_WIDTH = 16
+# The limits of a dialog that opens while no monitor is connected. They fit a small screen.
+_DEFAULT_MAX_SIZE = (1000, 560)
 
 
 class WindowPlacement:
@@ -18,16 +20,20 @@ class WindowPlacement:
         self._dialog = dialog
         self._width = GrowthTracker()
         self._height = GrowthTracker()
+        self._max_size = _DEFAULT_MAX_SIZE
 
     def measure_max_size(self) -> tuple[int, int]:
         """Return the largest width and height that fit on the screen, without the window frame."""
         screen = self._find_screen() or self._gui.QGuiApplication.primaryScreen()
         area = screen.availableGeometry()
         frame_size = self._dialog.frameSize() - self._dialog.size()
-        return (
-            area.width() - max(frame_size.width(), _BORDERS_WIDTH),
-            area.height() - max(frame_size.height(), TITLE_BAR_HEIGHT),
-        )
+        # Without a monitor, Qt has an empty placeholder screen. Keep the last monitor's limits.
+        if not area.isEmpty():
+            self._max_size = (
+                area.width() - max(frame_size.width(), _BORDERS_WIDTH),
+                area.height() - max(frame_size.height(), TITLE_BAR_HEIGHT),
+            )
+        return self._max_size
 
     def keep_on_screen(self, *, is_new_page: bool) -> None:
         """Move the visible dialog left or up if necessary. Call this after each resize."""

@@ -24,6 +24,8 @@ WIDTH_CHARS = 54
 MAX_VALUE_CHARS = 40
 # The line length of buttons and row labels if the screen is too narrow for them.
 WRAPPED_LABEL_CHARS = 16
+# How often a page requests its size again. A tiling window manager may never grant it.
+MAX_RESIZE_RETRIES = 3
 
 
 class QtWindow:
@@ -39,6 +41,7 @@ class QtWindow:
         self._buttons: dict[ButtonAction, Any] = {}
         self._rows: list[tuple[Any, Any]] = []  # The label and the value of each row.
         self._last_focus_widget: Any = None
+        self._resize_retries = 0
         self.dialog = widgets.QDialog(parent)
         self.stacking = WindowStackingGuard(self._qt, widgets.QApplication, self.dialog)
         self._configure_dialog()
@@ -67,9 +70,10 @@ class QtWindow:
         dialog.setWindowFlag(self._qt.WindowType.WindowContextHelpButtonHint, False)
         self._add_shortcut("Esc", self._on_escape)
         # These keys would not reach the scroll area while a button below it has the focus.
+        # Connect only methods: through a partial or a lambda, PyQt would keep this object alive.
         self._scroll_shortcuts = [
-            self._add_shortcut("PgUp", partial(self._scroll_by, -1)),
-            self._add_shortcut("PgDown", partial(self._scroll_by, 1)),
+            self._add_shortcut("PgUp", self._scroll_up),
+            self._add_shortcut("PgDown", self._scroll_down),
         ]
 
     def _add_shortcut(self, key: str, callback: Callable[[], None]) -> Any:
@@ -78,6 +82,12 @@ class QtWindow:
         shortcut = shortcut_class(self._gui.QKeySequence(key), self.dialog)
         shortcut.activated.connect(callback)
         return shortcut
+
+    def _scroll_up(self) -> None:
+        self._scroll_by(-1)
+
+    def _scroll_down(self) -> None:
+        self._scroll_by(1)
 
     def _scroll_by(self, pages: int) -> None:
         scrollbar = self._scroll_area.verticalScrollBar()
@@ -328,11 +338,12 @@ class QtWindow:
         self._announcer.on_page_changed(page)
 
     def tick(self) -> None:
-        """Follow changes of the font and the focus. Call this regularly."""
+        """Follow changes of the font, the size and the focus. Call this regularly."""
         body = self._body
         if self._page is not None and body.heightForWidth(body.width()) != body.height():
             self._fit_to_screen(self._page)
             self._placement.keep_on_screen(is_new_page=False)
+        self._restore_size()
         widget = self.dialog.focusWidget()
         can_scroll = body.height() > self._scroll_area.height()
         # The table and the drop-down list use the page keys themselves.
@@ -341,6 +352,15 @@ class QtWindow:
         if widget is not self._last_focus_widget and widget not in (None, self._body):
             self._scroll_area.ensureWidgetVisible(widget, 0, 0)
         self._last_focus_widget = widget
+
+    def _restore_size(self) -> None:
+        """Undo a Wayland compositor's late confirmation of an earlier, smaller page's size."""
+        size = self.dialog.size()
+        fixed_size = self.dialog.minimumSize()
+        is_cut_off = size.expandedTo(fixed_size) != size
+        if is_cut_off and self._resize_retries < MAX_RESIZE_RETRIES:
+            self._resize_retries += 1
+            self.dialog.resize(fixed_size)
 
     def _fit_to_screen(self, page: Page) -> None:
         """Size the window for its page, as far as the screen allows.
@@ -366,6 +386,7 @@ class QtWindow:
         self._scroll_area.setFixedSize(width, min(body_height, max_body_height))
         self._footer.setFixedWidth(width)
         self.dialog.layout().activate()
+        self._resize_retries = 0
 
     def _measure_width(self) -> int:
         """Return the window width at which the buttons, links and values are not cut off."""
