@@ -76,6 +76,7 @@ MENU = {
         "howto/run-a-server",
         "howto/console",
         "howto/run-a-triad",
+        "howto/run-in-a-container",
         "howto/external-etcd",
         "howto/server-maintenance",
         "howto/test-your-application",

@@ -6,7 +6,7 @@
 .PHONY: test-dialogs-windows test-desktop test-frozen test-restart test-proxies test-windows
 .PHONY: test-windows-system test-refusals test-powershell test-hosts linkcheck release-check
 .PHONY: test-clusters host-tools test-partial-failures test-handovers test-archive venv-engines
-.PHONY: test-plugins test-shares test-installers test-nuitka test-screen-reader
+.PHONY: test-plugins test-shares test-installers test-nuitka test-screen-reader test-container
 
 define HELP_ALL
 
@@ -18,7 +18,7 @@ Specialized tests; each target installs the tools that it needs
   test-portable         every test that is not marked "slow" (15 min)
   test-archive          demo and test as a new user, from an archive of HEAD (Linux; 7 min)
   test-hosts            three servers in separate network namespaces (Linux, root; 5 min)
-  test-partial-failures 25 faults that affect one machine of a triad (Linux, root; 25 min)
+  test-partial-failures faults that affect one machine of a triad (Linux, root; 25 min)
   test-handovers        only an unreachable master and an unreachable etcd leader (2 min)
   test-proxies          checkouts through tinyproxy, nginx and haproxy
   test-restart          running clients recover as well as restarted ones (Linux; 1 min)
@@ -31,6 +31,7 @@ Specialized tests; each target installs the tools that it needs
                         if it is installed (Debian: apt install slurm-wlm munge)
   test-bundle           the server bundle for Linux
   test-systemd          that bundle in a Debian VM, including a reboot (root; 10 min)
+  test-container        that bundle in podman, and the Prometheus alerts (Debian, root; 7 min)
   test-shares           the cifs client and Samba in a guest (Debian 12, root; 3 min)
 
 Windows tests; all but the last two run under Wine
@@ -182,6 +183,16 @@ test-bundle-windows:
 test-systemd: $(READY) bundle
 	@sh tools/make_guest.sh build/guest
 	TEST_BUNDLE=1 GUEST="$$PWD/build/guest" $(BIN)/python -m pytest -s tests/system/packaging/bundle/test_systemd.py
+
+# Debian's etcd needs a recent glibc, so the zip only has to run on the image's Debian 12.
+# podman only runs in network namespaces without a default route. Option: CASES=triad
+test-container: $(READY) etcd host-tools
+	@test "$$(id -u)" = 0 || { echo 'Run this target as root on Debian 12.' >&2; exit 1; }
+	@PYTHON="$(abspath $(BIN))/python" sh tools/install_containers.sh "$$PWD/build/container"
+	@$(MAKE) --no-print-directory bundle GLIBC=2.36 \
+	    ETCD="$$(PATH="$$PATH:$$PWD/build/etcd/bin"; command -v etcd)"
+	CONTAINER_TOOLS="$$PWD/build/container" $(BIN)/python -m pytest -k '$(CASES)' $(DELETE_PASSED) \
+	    tests/system/container
 
 PYZ ?= palclient-redirect.pyz
 

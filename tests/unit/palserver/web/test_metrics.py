@@ -1,15 +1,20 @@
 """The values that Prometheus scrapes."""
 
+import re
 from dataclasses import replace
 from datetime import UTC, datetime
 from types import SimpleNamespace
 
 import httpx
 import pytest
+import yaml
 
 from palserver.web.app import create_app
 from palserver.web.scheduler import RequestScheduler
+from tests.support.processes.children import ROOT
 from tests.support.simulated.server import DAY_S, SimulatedServer
+
+ALERT_RULES = ROOT / "examples" / "prometheus" / "alerts.yml"
 
 
 @pytest.fixture
@@ -77,14 +82,35 @@ def test_license_expiry_is_next_one_or_else_last_one(server):
         server.advance(12 * DAY_S)
 
 
-def test_tls_server_of_triad_reports_certificate_and_relaying(server, monkeypatch):
+def enable_tls(server, patch):
+    """Give the server a stub certificate that expires at Unix time 2e9."""
     certificates = {"TLS": SimpleNamespace(until_s=2e9)}
+    files = replace(server.node.files, tls=object(), certificates=certificates)
+    patch.setattr(server.node, "files", files)
+    patch.setattr(server.node, "alerts", list)
+
+
+def test_tls_server_of_triad_reports_certificate_and_relaying(server, monkeypatch):
     with monkeypatch.context() as patch:
-        files = replace(server.node.files, tls=object(), certificates=certificates)
-        patch.setattr(server.node, "files", files)
-        patch.setattr(server.node, "alerts", list)
+        enable_tls(server, patch)
         patch.setattr(server.node, "count_relays", lambda: (3, 40))
         metrics = scrape(server)
     assert metrics["certificate_expiry_timestamp_seconds"] == 2e9
     assert metrics["relayed_clients"] == 3
     assert metrics["relayed_requests_total"] == 40
+
+
+def test_every_metric_and_label_in_example_alert_rules_exists(server, monkeypatch):
+    """Prometheus accepts a rule with a misspelled metric, which then never fires."""
+    (group,) = yaml.safe_load(ALERT_RULES.read_text("utf-8"))["groups"]
+    expressions = " ".join(rule["expr"] for rule in group["rules"])
+    names = set(re.findall(r"\bpalserver_(\w+)", expressions))
+    selectors = re.findall(r"\bpalserver_(\w+)\{(.*?)\}", expressions)
+    with monkeypatch.context() as patch:
+        enable_tls(server, patch)
+        samples = scrape(server)
+
+    assert "healthy" in names
+    assert names <= {sample.partition("{")[0] for sample in samples}
+    for name, label in selectors:
+        assert any(sample.startswith(f"{name}{{") and label in sample for sample in samples)

@@ -1,0 +1,36 @@
+#!/bin/sh
+# Put the tools of `make test-container` into DIRECTORY: podman, podman-compose, Debian's Prometheus
+# and the files of a base image. Debian's packages are only unpacked, so that no service starts.
+set -eu
+directory=$1
+PYTHON=${PYTHON:-python3}
+test ! -e "$directory/ready" || exit 0
+type apt-get micromamba >/dev/null 2>&1 ||
+    { echo 'Run this target on Debian, with micromamba on the PATH.' >&2; exit 1; }
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+mkdir -p "$work/lists/partial" "$work/archives/partial" "$directory"
+touch "$work/status"
+cd "$work"
+
+private_apt() {
+    apt-get -qq -o "Dir::State::lists=$work/lists" -o "Dir::Cache=$work" \
+        -o APT::Sandbox::User=root -o Debug::NoLocking=true "$@"
+}
+
+private_apt update
+private_apt download prometheus
+dpkg -x prometheus_*.deb "$directory/prometheus"
+
+# A subset of Debian's slim image. With an empty status file, apt also downloads all dependencies.
+private_apt -o "Dir::State::status=$work/status" install --download-only --no-install-recommends \
+    dash coreutils libstdc++6 zlib1g
+for package in archives/*.deb; do dpkg -x "$package" "$directory/base"; done
+mkdir -p -m 1777 "$directory/base/tmp"
+
+# Debian 12's versions are too old: its podman-compose ignores mac_address.
+micromamba create -q -y -p "$directory/podman" --override-channels -c conda-forge 'podman>=5.8'
+"$PYTHON" -m venv --clear "$directory/compose"
+"$directory/compose/bin/pip" install -qq --no-input --disable-pip-version-check podman-compose==1.6.0
+touch "$directory/ready"
