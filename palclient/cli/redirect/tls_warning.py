@@ -96,8 +96,10 @@ def _read_settings(path: str) -> _ClientTls | None:
         try:
             return _ClientTls(trust=create_ca_context(str(ca_path)))
         except ConfigError as error:
-            # Otherwise, it may only be this account that cannot read the file.
-            if isinstance(error.__cause__, ssl.SSLError):
+            cause = error.__cause__
+            # If the file cannot be read, that may only apply to this account.
+            is_unreadable = isinstance(cause, OSError) and not isinstance(cause, ssl.SSLError)
+            if not is_unreadable:
                 return _ClientTls(trust=True, ca_problem=f"{error.message} {error.advice}")
     return _ClientTls(trust=True)
 

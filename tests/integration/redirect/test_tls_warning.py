@@ -5,6 +5,7 @@ import os
 import socket
 import threading
 from contextlib import ExitStack, closing
+from unittest.mock import Mock
 
 import pytest
 import trustme
@@ -12,6 +13,7 @@ import trustme
 from fakeserver.http.ports import ReservedPort
 from palclient import cli
 from palclient.cli.redirect import tls_warning
+from palclient.errors import ConfigError
 from tests.support.installation import KEY
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.scripted_nodes import ScriptedNode
@@ -110,6 +112,25 @@ def test_mismatch_causes_warning_with_file_and_cause(fleet, settings, has_tls, c
     [note] = fleet.list_notes()
     assert note.startswith(f"{path}: ")
     assert cause in note
+
+
+def test_ca_file_with_mixed_encodings_causes_warning(fleet):
+    """Windows PowerShell's ``>>`` appends a new CA as UTF-16, and clients then reject the file."""
+    fleet.start_server(has_tls=True)
+    appended = OTHER_CA.cert_pem.bytes().decode().encode("utf-16-le")
+    ca_file = fleet.add_client("CAFILE=good.pem").with_name("good.pem")
+    ca_file.write_bytes(CA.cert_pem.bytes() + appended)
+    [note] = fleet.list_notes()
+    assert "Save it as UTF-8" in note
+
+
+def test_ca_file_that_administrator_cannot_read_causes_no_warning(fleet, monkeypatch):
+    fleet.start_server(has_tls=True)
+    fleet.add_client("CAFILE=good.pem")
+    error = ConfigError("cannot be read")
+    error.__cause__ = PermissionError()
+    monkeypatch.setattr(tls_warning, "create_ca_context", Mock(side_effect=error))
+    assert fleet.list_notes() == []
 
 
 @pytest.mark.parametrize(
