@@ -1,6 +1,6 @@
 """The client side of ``shop.py``: pass these functions to ``Product``.
 
-Ship ``palclient[tls]`` with the application. It includes truststore, which macOS needs.
+Ship palclient's ``tls`` extra with the application. It includes truststore, which macOS needs.
 """
 
 import ssl
