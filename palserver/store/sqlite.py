@@ -67,6 +67,9 @@ class SqliteStore:
             self._begin_term(self._database.begin_term)
         table = SeatTable(features, self._database.records(), now=clock.elapsed_s())
         self._is_master = True
+        if self._is_disk_unwritable:
+            # No earlier than this, or a retry that hangs could keep the table from being loaded.
+            self._retry_later()
         return MasterTerm(
             number=self._view.term, table=table, is_read_only=self._is_disk_unwritable
         )
@@ -74,10 +77,10 @@ class SqliteStore:
     @property
     def _is_disk_unwritable(self) -> bool:
         """Whether a write has failed, and no retry has succeeded yet."""
-        return self._retry_timer is not None
+        return DISK_WRITE_ALERT in self._view.alerts
 
     async def write(self, records: Sequence[Record]) -> None:
-        """Persist records. On failure, alert the administrator and poll the disk for recovery."""
+        """Persist records. On failure, alert the administrator, and make the next term read-only."""
         loop = asyncio.get_running_loop()
         stall_timer = loop.call_later(STALL_THRESHOLD_S, self._set_stalled, True)
         try:
@@ -118,8 +121,11 @@ class SqliteStore:
         self.on_change()
 
     def _on_write_error(self) -> None:
-        """Alert the administrator, and schedule a retry."""
         self._view = replace(self._view, is_stalled=False, alerts=(DISK_WRITE_ALERT,))
+
+    def _retry_later(self) -> None:
+        if self._retry_timer is not None:
+            self._retry_timer.cancel()
         self._retry_timer = asyncio.get_running_loop().call_later(
             RETRY_INTERVAL_S, self._start_retry
         )
@@ -137,6 +143,8 @@ class SqliteStore:
             log.info("%s is writable again.", self._database.path)
             self._is_master = False
             self.on_change()
+        else:
+            self._retry_later()
 
     def _begin_term(self, store_term: Callable[[], None]) -> bool:
         """Adopt the term that ``store_term`` persists. If that fails, alert and return False."""
@@ -146,5 +154,4 @@ class SqliteStore:
             self._on_write_error()
             return False
         self._view = replace(self._view, term=self._database.term, alerts=())
-        self._retry_timer = None
         return True

@@ -64,6 +64,7 @@ def test_recovery_from_disk_failure_ends_term_and_notifies_server(store, virtual
     virtual_loop.run(store.become_master({}))
     with patch.object(SeatDatabase, "write", side_effect=sqlite3.Error), pytest.raises(StoreError):
         virtual_loop.run(store.write([make_seat(0, op=1)]))
+    virtual_loop.run(store.become_master({}))
     virtual_loop.advance(1.5 * RETRY_INTERVAL_S)
     store.on_change.assert_called_once()
     assert not store.is_master()

@@ -25,9 +25,9 @@ def test_store_keeps_retrying_and_recovers_from_each_disk_failure(tmp_path, monk
         store._database._db.execute("PRAGMA query_only = ON")
         with pytest.raises(StoreError):
             await store.write([make_seat(0, op=1, holder="a")])
-        for _ in range(5):  # Let several retries fail.
-            await asyncio.sleep(0)
-        assert (await store.become_master({"F": 1})).is_read_only
+        for _ in range(3):  # Let several retries fail.
+            assert (await store.become_master({"F": 1})).is_read_only
+            await asyncio.sleep(0.001)
 
         store._database._db.execute("PRAGMA query_only = OFF")
         await asyncio.wait_for(recovered.wait(), timeout=10)
@@ -70,6 +70,15 @@ def test_failed_write_causes_alert_and_read_only_term_until_retry(store, virtual
     assert not store.is_master()
 
 
+def test_retry_does_not_start_before_read_only_term(store, virtual_loop):
+    """On a paused or starved machine, a hanging retry would otherwise leave no master."""
+    with fail_in("write"), pytest.raises(StoreError):
+        virtual_loop.run(store.write([make_seat(0, op=1)]))
+    with fail_in("begin_term") as begin_term:
+        virtual_loop.advance(3 * sqlite.RETRY_INTERVAL_S)
+    begin_term.assert_not_called()
+
+
 def test_read_only_term_lasts_while_new_term_cannot_be_stored(store, virtual_loop):
     virtual_loop.run(store.become_master({}))
     with fail_in("begin_term"):
@@ -83,6 +92,7 @@ def test_close_stops_retries_and_closes_database(tmp_path, virtual_loop):
     store = SqliteStore(tmp_path)
     with fail_in("write"), pytest.raises(StoreError):
         virtual_loop.run(store.write([make_seat(0, op=1)]))
+    virtual_loop.run(store.become_master({}))
     virtual_loop.run(store.close())
     with fail_in("begin_term") as begin_term:
         virtual_loop.advance(3 * sqlite.RETRY_INTERVAL_S)
@@ -104,6 +114,7 @@ def test_database_is_not_used_until_running_retry_has_finished(tmp_path, monkeyp
     async def scenario():
         with fail_in("write"), pytest.raises(StoreError):
             await store.write([make_seat(0, op=1)])
+        await store.become_master({})
         await asyncio.to_thread(retry_started.wait, 10)
         call = store.close() if next_call == "close" else store.become_master({})
         task = asyncio.create_task(call)
