@@ -18,7 +18,7 @@ Specialized tests; each target installs the tools that it needs
   test-portable         every test that is not marked "slow" (15 min)
   test-archive          demo and test as a new user, from an archive of HEAD (Linux; 7 min)
   test-hosts            three servers in separate network namespaces (Linux, root; 5 min)
-  test-partial-failures faults that affect one machine of a triad (Linux, root; 25 min)
+  test-partial-failures faults of one machine, slow disks and starved CPUs (Linux, root; 30 min)
   test-handovers        only an unreachable master and an unreachable etcd leader (2 min)
   test-proxies          checkouts through tinyproxy, nginx and haproxy
   test-restart          running clients recover as well as restarted ones (Linux; 1 min)
