@@ -16,6 +16,7 @@ from palclient.platforms.files import create_private_database
 from palclient.text.excerpt import escape_unprintable
 from palclient.text.pacing import paced
 from palserver.events.event import MAX_TIMESTAMP_US, AuditEvent, EventQuery
+from palserver.state_dir.freeze import wait_until_thawed
 
 EVENTS_FILE = "events.db"
 SCHEMA_VERSION = 1
@@ -81,6 +82,7 @@ class EventDatabase:
             raise OSError(errno.ENOSPC, "The disk is nearly full")
         if not self.path.exists():  # Recreate the file if it was moved or deleted.
             self.close()
+        wait_until_thawed(self.path)
         try:
             db = self._db or self._open()
             for start in range(0, len(events), INSERT_BATCH_SIZE):

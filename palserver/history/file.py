@@ -16,6 +16,7 @@ from palclient.platforms.files import create_private_database
 from palclient.platforms.ownership import explain_unwritable
 from palclient.text.pacing import paced
 from palserver.history.usage_counter import ALL_USERS, UsageRow, local_day
+from palserver.state_dir.freeze import wait_until_thawed
 
 HISTORY_FILE = "history.db"
 HOSTS_FILE = "hosts.db"
@@ -93,6 +94,7 @@ class HistoryDatabase:
         rows = [*self._unwritten, *rows]
         if not rows:
             return
+        wait_until_thawed(self.path)
         try:
             with self._db or self._open() as db:
                 db.executemany(_UPSERT_SQL, rows)

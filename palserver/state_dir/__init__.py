@@ -10,6 +10,7 @@ Modules:
     password          the console's password hash
     debug_log         the server log
     file_writer       writing the log and the history without waiting for a stalled disk
+    freeze            waiting for a frozen file system without blocking other threads
     stderr_writer     non-blocking output to stderr
     error_suppressor  keeping logging errors from stopping the server
 """

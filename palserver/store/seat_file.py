@@ -29,6 +29,7 @@ from palserver.model.seats import (
     Record,
     RecordVersion,
 )
+from palserver.state_dir.freeze import wait_until_thawed
 
 SEATS_FILE = "seats.db"
 MARK_FILE = "seats.mark"
@@ -94,6 +95,7 @@ class SeatDatabase:
 
     def begin_term(self) -> None:
         """Advance and persist the master's term number. Raises sqlite3.Error."""
+        wait_until_thawed(self.path)
         # On a full disk, a checkpoint can make room by letting SQLite reuse its write-ahead log.
         with suppress(sqlite3.OperationalError):
             self._db.execute("PRAGMA wal_checkpoint")
@@ -140,6 +142,7 @@ class SeatDatabase:
                 tombstones.append((content, crc32(content)))
             else:
                 seats.append((record.feature, record.index, content, crc32(content)))
+        wait_until_thawed(self.path)
         with self._db as db:
             db.executemany("REPLACE INTO seats VALUES (?, ?, ?, ?)", seats)
             db.executemany("INSERT INTO returned VALUES (NULL, ?, ?)", tombstones)

@@ -80,7 +80,7 @@ class SqliteStore:
         return DISK_WRITE_ALERT in self._view.alerts
 
     async def write(self, records: Sequence[Record]) -> None:
-        """Persist records. On failure, alert the administrator, and make the next term read-only."""
+        """Persist records. On failure, raise an alert, and make the next term read-only."""
         loop = asyncio.get_running_loop()
         stall_timer = loop.call_later(STALL_THRESHOLD_S, self._set_stalled, True)
         try:

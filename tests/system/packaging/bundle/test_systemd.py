@@ -7,14 +7,16 @@ import os
 import re
 import shutil
 import subprocess
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-from palclient import checkout
+from palclient import Client, checkout
 from tests.support.ports import free_ports
 from tests.support.processes.children import wait_until
 from tests.support.processes.guides import EVALUATION_BLOCK_COUNT, issue_requested_license
+from tests.support.processes.server_tls import write_certificate
 from tests.support.processes.servers import HOST, ProtocolClient
 from tools.markdown import ROOT, blocks
 
@@ -154,3 +156,25 @@ def test_service_installed_by_guide_keeps_seats_across_reboot_and_crash(guest):
     assert "NRestarts=1" in wait_for_service(guest)
     assert client.renews(grant["id"])
     assert "Removed" in guest.run("/opt/palserver/palserver service --uninstall")
+
+
+def test_frozen_file_system_does_not_stop_renewals_on_older_kernel(guest, tmp_path):
+    """On the guest's kernel, a blocked page fault in one thread stops all memory allocation."""
+    (_, cert_file), ca_file = write_certificate(tmp_path)
+    license_text = (
+        "SERVER lic1 ANY 27000\nVENDOR acme\nFEATURE F acme 1.0 permanent 9 SIGN=0123ABCD"
+    )
+    guest.run(f"echo '{license_text}' >license.dat; echo '{cert_file.read_text()}' >tls.pem")
+    flags = "--state-dir state --listen 0.0.0.0 --tls-cert tls.pem --allow-plain"
+    guest.run("unzip -q palserver-0-linux.zip")
+    guest.run(f"palserver/palserver run --license license.dat {flags} >/run/output 2>&1 &")
+    guest.run("timeout 600 sh -c 'until grep -q listens /run/output; do sleep 1; done'")
+    server = guest.client
+    checkout_id = server.checkout().body["id"]
+
+    guest.run("sleep 2; fsfreeze --freeze /")  # The image is discarded, so it needs no thaw.
+    assert server.checkout().status == 503
+    with ExitStack() as stack:
+        for _ in range(20):  # Each TLS connection makes the server allocate memory.
+            stack.enter_context(Client(server.servername, tls=ca_file, timeout=60)).usage()
+            assert server.renews(checkout_id)
