@@ -270,7 +270,10 @@ def _create_node(
     if managed_etcd:
         managed_etcd.divergence.get_prefix = lambda: node.store.etcd.prefix
         managed_etcd.has_quorum = lambda: node.store.view().quorum
-        managed_etcd.disks.is_etcd_slow = lambda: node.store.etcd_health.is_slow
+        # A follower with a very slow disk only shows as not voting, while the others respond.
+        managed_etcd.disks.is_etcd_slow = lambda: (
+            node.store.etcd_health.is_slow or not node.store.local_member.is_voting
+        )
         node.alerts_by_source["member disks"] = managed_etcd.disks.alerts
     return node, TriadCommandHandler(node, lock, server_history, managed_etcd)
 

@@ -86,6 +86,15 @@ def test_slow_leader_hands_over_each_time_and_is_named_until_it_recovers(triad, 
     wait_for(lambda: not blamed_hosts(*(s.warnings() for s in triad.servers)), "warnings clear")
 
 
+def test_very_slow_follower_is_named_and_leader_stays(triad, disks):
+    workload = start_with_leader(triad, triad.primary)
+    disks[triad.tertiary].delay_s = 1
+    wait_for(lambda: blamed_hosts(logs(triad)), "a warning", 60)
+    assert blamed_hosts(logs(triad)) == {"lic3"}
+    assert count_disk_transfers(triad) == 0
+    assert_new_applications_get_seats(workload)
+
+
 @pytest.mark.parametrize("fault", ["slow", "firewalled"])
 def test_slow_leader_avoids_faulty_follower(triad, disks, fault):
     if fault == "firewalled":
