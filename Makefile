@@ -223,7 +223,7 @@ docs:
 	@$(DOCS)/bin/python -m tools.check_site build/site
 	@echo 'The site is ready: build/site/index.html'
 
-# Options: PARTS='startup warm' ROUNDS=20. startup and baseline-warm compare with BASELINE=COMMIT.
+# Options: PARTS='startup warm' ROUNDS=20. startup and baseline-* compare with BASELINE=COMMIT.
 # The client is measured in $(VENV)-plain, which has none of the optional packages.
 bench: $(READY) $(BASELINE:%=build/baseline-%/.venv/.ready)
 	@$(MAKE) -s --no-print-directory VENV=$(VENV)-plain REQUIREMENTS=requirements/demo.txt venv

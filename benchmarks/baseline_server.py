@@ -50,8 +50,8 @@ def measure_checkouts(rounds):
 def _start_server(stack, directory, python):
     server = stack.enter_context(ServerProcess(directory))
     server.write_license(X=f"permanent {SEATS}")
-    # Replace the interpreter. With -P, it does not import palserver from the working directory.
-    launcher = ["sh", "-c", 'shift && exec "$0" -P "$@"', python]
+    # Replace the interpreter, and make it import its own palserver instead of this checkout's.
+    launcher = ["sh", "-c", 'shift && unset PYTHONPATH && exec "$0" -P "$@"', python]
     return server.start("--ttl", TTL_S, discard_log=True, command_prefix=launcher)
 
 

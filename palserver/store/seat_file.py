@@ -13,6 +13,7 @@ import secrets
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from itertools import chain
 from pathlib import Path
 from zlib import crc32
 
@@ -60,6 +61,9 @@ past those that clients have already seen.
 
 MAX_CLOCK_TERM = 8_000_000
 """The cap on clock-derived terms, so that they fit into a grant's ``seq``."""
+
+INSERT_BATCH_SIZE = 50
+"""Rows per statement. The statements for all sizes must fit into sqlite3's cache of 128."""
 
 PRUNE_BATCH_SIZE = 100
 LOCK_TIMEOUT_S = 1.0
@@ -144,8 +148,8 @@ class SeatDatabase:
                 seats.append((record.feature, record.index, content, crc32(content)))
         wait_until_thawed(self.path)
         with self._db as db:
-            db.executemany("REPLACE INTO seats VALUES (?, ?, ?, ?)", seats)
-            db.executemany("INSERT INTO returned VALUES (NULL, ?, ?)", tombstones)
+            self._insert_rows("REPLACE INTO seats", "(?, ?, ?, ?)", seats)
+            self._insert_rows("INSERT INTO returned", "(NULL, ?, ?)", tombstones)
             self._inserts_since_prune += len(tombstones)
             if self._inserts_since_prune >= PRUNE_BATCH_SIZE:
                 self._inserts_since_prune = 0
@@ -158,6 +162,13 @@ class SeatDatabase:
         with suppress(OSError):
             os.lseek(self._commit_marker_fd, 0, os.SEEK_SET)
             os.write(self._commit_marker_fd, b"%16d %16d\n" % self._last_commit)
+
+    def _insert_rows(self, command: str, row_sql: str, rows: Sequence[Sequence[object]]) -> None:
+        """Insert rows in order. ``executemany`` would interrupt the event loop after each one."""
+        for start in range(0, len(rows), INSERT_BATCH_SIZE):
+            batch = rows[start : start + INSERT_BATCH_SIZE]
+            statement = f"{command} VALUES {', '.join([row_sql] * len(batch))}"
+            self._db.execute(statement, [*chain.from_iterable(batch)])
 
     def close(self) -> None:
         """Close the files."""

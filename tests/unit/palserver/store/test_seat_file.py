@@ -44,6 +44,13 @@ def test_loss_of_latest_commit_is_detected(tmp_path):
         read_records(tmp_path)
 
 
+def test_large_write_stores_every_seat_with_its_latest_record(tmp_path):
+    seats = [make_seat(index, op=1, holder="a") for index in range(2 * seat_file.INSERT_BATCH_SIZE)]
+    rewrites = [make_seat(0, op=2, holder="b"), make_seat(0, op=3, holder="c")]
+    write_and_close(tmp_path, [*seats, *rewrites])
+    assert read_records(tmp_path) == [rewrites[-1], *seats[1:]]
+
+
 def test_failed_write_is_rolled_back_before_next_write(tmp_path):
     stored_seat = make_seat(1, op=2, holder="b")
     with closing(SeatDatabase(tmp_path)) as database:
