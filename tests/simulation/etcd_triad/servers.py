@@ -12,6 +12,7 @@ from palclient.errors import PalError
 from palserver import clock, process
 from palserver.config.settings import Settings
 from palserver.model.requests import Checkout, ClientCall, Status
+from palserver.state_dir.file_writer import FileWriter
 from palserver.wire import codec
 from palserver.wire.relay import RawRequest
 from tests.simulation.engine.clients import START_WALL_S
@@ -24,7 +25,7 @@ from tests.simulation.etcd_triad.loop import SimulatedEventLoop
 HOST = "127.0.0.1"
 PORTS = {"primary": 27001, "secondary": 27002, "tertiary": 27003}
 NO_LOCK = SimpleNamespace(acquire=lambda *_: None)
-NO_LOG = SimpleNamespace(write=lambda _: None, reopen=lambda: None)
+NO_LOG = SimpleNamespace(file_writer=FileWriter(), write=lambda _: None, reopen=lambda: None)
 
 _server_files_cache = {}
 """By settings and license text. Loading the files takes longer than starting a server."""
