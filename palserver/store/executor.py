@@ -29,6 +29,8 @@ class CommitExecutor(Executor):
         """Queue a call. Canceling its future does not stop it."""
         if self._thread.ident is None:
             self._thread.start()
+        elif not self._thread.is_alive():
+            raise RuntimeError("the executor is closed")
         future = asyncio.get_running_loop().create_future()
         self._queue.put((partial(function, *arguments), future))
         return future

@@ -198,6 +198,8 @@ class SeatDatabase:
         self._db.executescript(
             "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;"
         )
+        # A statement with many rows would otherwise need a writable temporary directory.
+        self._db.execute("PRAGMA temp_store = MEMORY")
         if version == 0 and self._last_commit is None:
             return self._create_cluster(), 0
         ((cluster, term),) = self._db.execute("SELECT id, term FROM cluster")

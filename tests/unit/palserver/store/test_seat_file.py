@@ -1,8 +1,10 @@
 """``seats.db`` across several writes and restarts."""
 
 import logging
+import os
 import sqlite3
 from contextlib import closing
+from pathlib import Path
 from unittest.mock import patch
 
 import pytest
@@ -20,7 +22,7 @@ from palserver.store.seat_file import (
     SeatDatabase,
 )
 from tests.support.seat_records import make_seat, make_tombstone
-from tests.support.systems import is_private
+from tests.support.systems import is_private, needs_linux
 
 
 def write_and_close(state_dir, *batches):
@@ -49,6 +51,24 @@ def test_large_write_stores_every_seat_with_its_latest_record(tmp_path):
     rewrites = [make_seat(0, op=2, holder="b"), make_seat(0, op=3, holder="c")]
     write_and_close(tmp_path, [*seats, *rewrites])
     assert read_records(tmp_path) == [rewrites[-1], *seats[1:]]
+
+
+@needs_linux("/proc")
+def test_large_write_needs_no_temporary_file(tmp_path):
+    """A container's root file system can be read-only. SQLite would keep the file until COMMIT."""
+    open_files = []
+    with closing(SeatDatabase(tmp_path)) as database:
+        database.write([make_seat(index, op=1, holder="a" * 200) for index in range(2_000)])
+        database._db.set_trace_callback(
+            lambda sql: sql == "COMMIT" and open_files.extend(list_open_files())
+        )
+        database.write([make_seat(index, op=2, holder="b") for index in range(0, 2_000, 10)])
+    assert str(tmp_path / SEATS_FILE) in open_files
+    assert not [path for path in open_files if "etilqs" in path]  # SQLite's prefix
+
+
+def list_open_files():
+    return [os.path.realpath(link) for link in Path("/proc/self/fd").iterdir()]
 
 
 def test_failed_write_is_rolled_back_before_next_write(tmp_path):
