@@ -124,6 +124,15 @@ class QtViewer:
         gui.QGuiApplication.screenAt = lambda _point: None
         gui.QGuiApplication.primaryScreen = lambda: placeholder
 
+    def draw_with_unfinished_frame(self, page):
+        """Draw a page while Qt takes the frame for 1x1, as it can just after a window opens."""
+        dialog = self.view._window.dialog
+        frame = dialog.geometry()
+        frame.setRect(frame.x(), frame.y(), 1, 1)
+        dialog.frameGeometry = lambda: frame
+        self.view.draw("Sketch", page)
+        del dialog.frameGeometry
+
     def measure_size(self):
         """Return the window's width and height."""
         dialog = self.view._window.dialog

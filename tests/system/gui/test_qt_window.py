@@ -1,4 +1,4 @@
-"""The Qt dialog's size under Wayland's conditions, and its cleanup. No display is needed."""
+"""The Qt dialog's size and position on unusual desktops, and its cleanup. No display is needed."""
 
 from contextlib import nullcontext
 
@@ -59,6 +59,16 @@ def test_late_size_from_compositor_is_undone_few_times_per_page(evaluate):
     evaluate("draw(QUEUE)")
     evaluate("viewer.force_size(800, 700)")
     assert evaluate("viewer.measure_size()") == [800, 700]
+
+
+def test_window_that_grew_before_its_frame_was_ready_moves_onto_screen(evaluate):
+    screen_height = evaluate("viewer._application.primaryScreen().geometry().height()")
+    _, height = measure_page(evaluate, "CONNECTING")
+    evaluate(f"viewer.move(10, {screen_height - height - 20})")
+
+    evaluate("viewer.draw_with_unfinished_frame(QUEUE)")
+    assert evaluate("viewer.measure_size()")[1] > height + 20
+    assert evaluate("viewer.measure()")[3] <= screen_height
 
 
 @pytest.mark.parametrize("evaluate", ["PyQt6", PYQT5], indirect=True)

@@ -21,6 +21,7 @@ class WindowPlacement:
         self._width = GrowthTracker()
         self._height = GrowthTracker()
         self._max_size = _DEFAULT_MAX_SIZE
+        self._is_move_postponed = False
 
     def measure_max_size(self) -> tuple[int, int]:
         """Return the largest width and height that fit on the screen, without the window frame."""
@@ -45,12 +46,21 @@ class WindowPlacement:
         # Track the size without the frame, which the window manager only reports later.
         size = self._dialog.size()
         border = frame.size() - size
+        # On X11, Qt can measure a frame that the window manager has only just created, at 1x1.
+        self._is_move_postponed = not border.isValid()
+        if self._is_move_postponed:
+            return
         columns = range(area.x(), area.x() + area.width() - border.width())
         rows = range(area.y(), area.y() + area.height() - border.height())
         left = self._width.compute_shift(frame.x(), size.width(), columns, is_new_page=is_new_page)
         up = self._height.compute_shift(frame.y(), size.height(), rows, is_new_page=is_new_page)
         if left or up:
             self._dialog.move(frame.x() - left, frame.y() - up)
+
+    def tick(self) -> None:
+        """Make a move that had to wait for the window's frame. Call this regularly."""
+        if self._is_move_postponed:
+            self.keep_on_screen(is_new_page=True)
 
     def _find_screen(self) -> Any:
         """Return the screen on which the dialog is or will appear, or None."""

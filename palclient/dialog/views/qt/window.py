@@ -344,6 +344,7 @@ class QtWindow:
             self._fit_to_screen(self._page)
             self._placement.keep_on_screen(is_new_page=False)
         self._restore_size()
+        self._placement.tick()
         widget = self.dialog.focusWidget()
         can_scroll = body.height() > self._scroll_area.height()
         # The table and the drop-down list use the page keys themselves.
