@@ -110,8 +110,8 @@ class SqliteStore:
         if self._retry_timer is not None:
             self._retry_timer.cancel()
         if self._running_retry:
-            self._running_retry.remove_done_callback(self._finish_retry)
             self._running_retry.cancel()
+            self._running_retry = None
         await asyncio.get_running_loop().run_in_executor(self._executor, self._database.close)
         self._executor.close()
 
@@ -138,6 +138,8 @@ class SqliteStore:
 
     def _finish_retry(self, retry: asyncio.Future[None]) -> None:
         """Leave read-only mode if the new term was stored."""
+        if self._running_retry is None:  # The store is closing.
+            return
         self._running_retry = None
         if self._begin_term(retry.result):
             log.info("%s is writable again.", self._database.path)

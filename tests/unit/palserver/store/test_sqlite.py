@@ -100,6 +100,21 @@ def test_close_stops_retries_and_closes_database(tmp_path, virtual_loop):
     assert not (tmp_path / f"{SEATS_FILE}-wal").exists()
 
 
+def test_retry_that_fails_just_before_close_schedules_no_other(tmp_path):
+    async def scenario():
+        store = SqliteStore(tmp_path)
+        with fail_in("begin_term"):
+            store._start_retry()
+            # Stop after the retry has ended, but before its callback has run.
+            async with asyncio.timeout(10):
+                while not store._running_retry.done():  # noqa: ASYNC110 - a callback is too late
+                    await asyncio.sleep(0)
+        await store.close()
+        assert store._retry_timer is None
+
+    asyncio.run(scenario())
+
+
 @pytest.mark.parametrize("next_call", ["become_master", "close"])
 def test_database_is_not_used_until_running_retry_has_finished(tmp_path, monkeypatch, next_call):
     monkeypatch.setattr(sqlite, "RETRY_INTERVAL_S", 0)
