@@ -86,6 +86,7 @@ def test_single_server_keeps_held_and_borrowed_seats_through_upgrade_and_restore
     host.create_compose_network()
     host.follow("Back up and restore", 1)
     assert_seats_are_kept()
+    assert "as a restored backup" in host.read_log()
 
 
 def test_first_start_survives_new_mac_address_and_volume_of_another_owner(boot):
