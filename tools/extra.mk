@@ -362,8 +362,8 @@ test-shares: $(READY)
 
 TESTS ?= tests
 
-# Requires x86-64 Linux and micromamba, and installs Wine if run as root on Debian. It takes about an
-# hour; select tests with TESTS=... Run `make test-compat` first, or the tests that need earlier
+# Requires x86-64 Linux and micromamba, and installs Wine if run as root on Debian. It takes up to two
+# hours; select tests with TESTS=... Run `make test-compat` first, or the tests that need earlier
 # releases are skipped. Tests that use a 0.1 s server heartbeat can fail on a busy machine.
 # One test at a time: all programs under Wine share one process for their system calls.
 # Wine 8's wineserver can start to spin during a long run, so leave it a core of its own.
