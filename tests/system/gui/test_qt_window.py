@@ -71,6 +71,17 @@ def test_window_that_grew_before_its_frame_was_ready_moves_onto_screen(evaluate)
     assert evaluate("viewer.measure()")[3] <= screen_height
 
 
+def test_postponed_move_leaves_parked_window_alone(evaluate):
+    screen_height = evaluate("viewer._application.primaryScreen().geometry().height()")
+    evaluate("draw(QUEUE)")
+    evaluate(f"viewer.move(10, {screen_height - 100})")
+    evaluate("draw(replace(QUEUE, holders=QUEUE.holders[:1]))")
+    parked_position = evaluate("viewer.measure()")[:2]
+
+    evaluate("viewer.draw_with_unfinished_frame(QUEUE)")
+    assert evaluate("viewer.measure()")[:2] == parked_position
+
+
 @pytest.mark.parametrize("evaluate", ["PyQt6", PYQT5], indirect=True)
 def test_closing_dialog_frees_window_object(evaluate):
     """PyQt keeps any slot alive that is not a method, and with it the window."""

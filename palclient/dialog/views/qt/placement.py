@@ -60,7 +60,7 @@ class WindowPlacement:
     def tick(self) -> None:
         """Make a move that had to wait for the window's frame. Call this regularly."""
         if self._is_move_postponed:
-            self.keep_on_screen(is_new_page=True)
+            self.keep_on_screen(is_new_page=False)
 
     def _find_screen(self) -> Any:
         """Return the screen on which the dialog is or will appear, or None."""
