@@ -72,3 +72,13 @@ def test_release_accepts_record_with_unknown_servers(site):
     install_with_first_release(site, f"SERVERNAME=\nLICENSE_ACCESS_KEY={OTHER_KEY}")
     record = f"license_access_key:{digest(OTHER_KEY)},servername:00000000"
     assert site.get("LICENSE_INSTALLER_HASHES") == record
+
+
+def test_released_record_with_unknown_servers_keeps_redirect(site):
+    """Release 0.15.0 was the first to write ``servername:00000000``."""
+    site.write_target(f"SERVERNAME={NEW}")
+    site.source.write_text(f"[License]\nSERVERNAME=\nLICENSE_ACCESS_KEY={KEY}\n")
+    release_source("dcf14548").run("installer", site.target, site.source)
+    assert "servername:00000000" in site.get("LICENSE_INSTALLER_HASHES")
+    site.install(f"SERVERNAME={OLD}")
+    assert site.get("SERVERNAME") == NEW

@@ -36,6 +36,7 @@ RELEASES = (
     "26559fef",
     "62e85c7b",
     "92e5326c",
+    "dcf14548",
 )
 """Oldest first. The first two both report version 0.1.0, so all are named by commit."""
 
@@ -65,8 +66,8 @@ RELAY_RELEASES = RELEASES[10:]
 
 LAST_RELEASE_WITHOUT_RELAY = RELEASES[9]
 
-RELEASES_WITHOUT_NEW_FORMAT = ("0d6bccc1", "26559fef", "62e85c7b", "92e5326c")
-"""Releases without stored fixtures. 92e5326c adds only the installer's files, tested live."""
+RELEASES_WITHOUT_NEW_FORMAT = ("0d6bccc1", "26559fef", "62e85c7b", "92e5326c", "dcf14548")
+"""Releases without stored fixtures. The last two only add to the installer's files, tested live."""
 
 COMPARED_RELEASES = (*RELEASES[:4], LAST_RELEASE_WITHOUT_RELAY, RELEASES[-1])
 """Releases whose output is compared with the current source's, which is slow.
