@@ -358,8 +358,14 @@ def _classify_outage(
     if has_storage_failure(result.probes):
         return (
             CheckoutTimeout,
-            "The license server cannot store seats because its disk or database is full or failing",
-            "Ask the server administrator to free up disk space. See the server's log for details.",
+            (
+                "The license server cannot store seats because its disk or database is full,"
+                " failing or stalled"
+            ),
+            (
+                "Try again later. If the problem persists, ask the server administrator to check"
+                " the disk and its free space. See the server's log for details."
+            ),
         )
     if master_responded and not result.responding_nodes:
         return (

@@ -353,8 +353,9 @@ SEAT = CheckDefinition(
     reasons={
         "overloaded": _failure(_OVERLOADED),
         "cannot-store": _failure(
-            "The server cannot store seats. Free up space on its disk or in its database. See its"
-            " log for details.",
+            "The server cannot store seats, and its log says why. If its disk has stalled, as"
+            " during a backup or snapshot, try again later. Free up space if its disk or database"
+            " is full.",
             reported_as="overloaded",
         ),
         "expired": _failure(_NEW_LICENSE),

@@ -89,6 +89,18 @@ def test_no_quorum_advice_mentions_three_servers_only_for_triad(servers, cluster
     assert with_cause["no-quorum"].startswith("Fix the problem reported")
 
 
+def test_advice_for_storage_failure_allows_for_stall():
+    """A server sends the same response whether its disk is full or stalled."""
+    error = checkout_error(
+        SINGLE_SERVERNAME,
+        NodeBehavior(term=7, rejection=READ_ONLY.body, parks_requests=False),
+        CheckoutTimeout,
+    )
+    for text in (str(error), doctor_advice(seat_error=error)["overloaded"]):
+        assert "stalled" in text
+        assert "try again later" in text.lower()
+
+
 def test_doctor_distinguishes_full_disk_from_overload():
     """A server reports both as "overloaded". READ_ONLY is its response when it cannot write."""
     error = checkout_error(
