@@ -11,11 +11,13 @@ import shutil
 import stat
 import subprocess
 import sys
+from collections.abc import Iterable
 from pathlib import Path
 
 from palclient import __version__
 from tools.bundle.glibc import MIN_GLIBC, find_incompatible_binaries
 from tools.bundle.licenses import BundledPackage, describe_etcd, find_packages, write_licenses
+from tools.bundle.openssl import remove_build_path
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
@@ -67,6 +69,23 @@ def check_glibc(directory: Path, required: str | None) -> None:
         print(f"Warning: {problem}", file=sys.stderr)
 
 
+def omit_foreign_c_runtime(sources: Iterable[Path], directory: Path) -> list[Path]:
+    """Delete another program's Universal C Runtime from the bundle. Return the other sources.
+
+    python.org's Python has no copy, because Windows 10 includes one. PyInstaller then takes these
+    libraries from any program on the PATH, such as Java.
+    """
+    remaining = []
+    for source in sources:
+        is_c_runtime = re.fullmatch(r"(?i)(api-ms-win-.*|ucrtbase)\.dll", source.name)
+        if is_c_runtime and not source.is_relative_to(sys.base_prefix):
+            for copy in list(directory.rglob(source.name)):
+                copy.unlink()
+        else:
+            remaining.append(source)
+    return remaining
+
+
 def parse_arguments() -> argparse.Namespace:
     """Parse and validate the command line."""
     parser = argparse.ArgumentParser(prog="python -m tools.bundle", description=__doc__)
@@ -87,18 +106,23 @@ def main() -> None:
     path_flags = ["--workpath", str(build_dir / "work"), "--distpath", str(build_dir)]
     freeze = [sys.executable, "-m", "PyInstaller", *path_flags, str(HERE / "bundle.spec")]
     env = os.environ | {"PYI_LOG_LEVEL": "WARN"}
-    if sys.platform == "linux" and Path(sys.base_prefix, "conda-meta").exists():
+    is_linux_conda = sys.platform == "linux" and Path(sys.base_prefix, "conda-meta").exists()
+    if is_linux_conda:
         # Wheels need libgcc, which PyInstaller would copy from the system instead of conda. It also
         # warns repeatedly that the virtual environment is not a conda environment.
         env |= {"LD_LIBRARY_PATH": f"{sys.base_prefix}/lib", "PYI_LOG_LEVEL": "ERROR"}
     subprocess.run(freeze, env=env, check=True)
+    if is_linux_conda:
+        remove_build_path(build_dir / "palserver")
 
     project_dirs = [
         build_dir,
         HERE,
         *(ROOT / name for name in ("palclient", "palserver", "fakeserver")),
     ]
-    sources = map(Path, json.loads((build_dir / "sources.json").read_bytes()))
+    sources = omit_foreign_c_runtime(
+        map(Path, json.loads((build_dir / "sources.json").read_bytes())), build_dir / "palserver"
+    )
     third_party_files = [
         source for source in sources if not any(map(source.is_relative_to, project_dirs))
     ]

@@ -16,6 +16,8 @@ from pathlib import Path
 
 PYTHON_PREFIX = Path(sys.base_prefix)
 COMMON_LICENSES = Path("/usr/share/common-licenses")
+NOTICES = Path(__file__).with_name("notices")
+"""License texts that a package omits, in a directory with that package's name."""
 
 _is_license = re.compile(r"(?i)(licen[sc]e|copying|notice)(?!.*\.py[ci]?$)").match
 
@@ -71,6 +73,11 @@ def write_licenses(packages: Iterable[BundledPackage], directory: Path) -> None:
         lines.append(
             f"{package.name} {package.version}: {package.license_name or 'see its directory'}\n"
         )
+        if not package.texts:
+            print(
+                f"Warning: {package.name} has no license text. Add it to {NOTICES / package.name}.",
+                file=sys.stderr,
+            )
         for number, license_file in enumerate(package.texts):
             (directory / package.name).mkdir(parents=True, exist_ok=True)
             is_duplicate = any(path.name == license_file.name for path in package.texts[:number])
@@ -99,7 +106,12 @@ def _describe_wheel(wheel: metadata.Distribution) -> BundledPackage:
     files = [path for path in wheel.files or () if _is_license(path.name) or "sboms" in path.parts]
     license_name = next(iter(wheel.metadata.get_all("License-Expression") or ()), "")
     paths = tuple(Path(file.locate()) for file in files)
-    return BundledPackage(wheel.name.lower(), wheel.version, license_name, paths)
+    name = wheel.name.lower()
+    return BundledPackage(name, wheel.version, license_name, paths + _list_notices(name))
+
+
+def _list_notices(name: str) -> tuple[Path, ...]:
+    return tuple(sorted((NOTICES / name).glob("*")))
 
 
 def _describe_libuv() -> BundledPackage:
@@ -107,9 +119,7 @@ def _describe_libuv() -> BundledPackage:
     from uvloop import loop
 
     version = ".".join(map(str, vars(loop)["libuv_get_version"]().to_bytes(3)))
-    return BundledPackage(
-        "libuv", version, "MIT", tuple(sorted(Path(__file__).with_name("libuv").iterdir()))
-    )
+    return BundledPackage("libuv", version, "MIT", _list_notices("libuv"))
 
 
 def _list_wheels() -> Iterator[tuple[Path, BundledPackage]]:
@@ -125,7 +135,8 @@ def _list_conda() -> Iterator[tuple[Path, BundledPackage]]:
         details = json.loads(record.read_bytes())
         # Under Wine this is a Linux path, which resolves on the current drive.
         texts = Path(details["extracted_package_dir"], "info", "licenses").rglob("*")
-        license_files = tuple(sorted(filter(Path.is_file, texts)))
+        # Some packages have no text, and libuuid has the GPL of other parts of util-linux.
+        license_files = _list_notices(details["name"]) or tuple(sorted(filter(Path.is_file, texts)))
         package = BundledPackage(
             details["name"], details["version"], details["license"], license_files
         )

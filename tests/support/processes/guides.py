@@ -87,14 +87,14 @@ class DocumentedCommandRunner:
         if "service --install" in command:
             # Print the systemd unit instead of installing it, and start its command directly.
             self.systemd_unit = self.run(re.sub(r" --install| --user \w+", "", command))
-            return self._start_server(re.search("ExecStart=(.*)", self.systemd_unit)[1])
+            return self.start_server(re.search("ExecStart=(.*)", self.systemd_unit)[1])
         if command.startswith("python sketch"):
             return self.run_application(command.split()[1])
         # The shop and the license server run in the background. [:-1] drops the "&".
         if "shop.py serve" in command:
-            return self._start_server(self._adapt_to_test(command[:-1]), "shop.log", "running on")
+            return self.start_server(self._adapt_to_test(command[:-1]), "shop.log", "running on")
         if command.endswith("&"):
-            return self._start_server(self._adapt_to_test(command[:-1]))
+            return self.start_server(self._adapt_to_test(command[:-1]))
         # Spell out the default port, so that `run` replaces it with the test's.
         return self.run(f"{command} --port 27000" if "palserver init" in command else command)
 
@@ -111,7 +111,7 @@ class DocumentedCommandRunner:
         assert result.returncode == 0, f"{command}\n{result.stdout}{result.stderr}"
         return result.stdout
 
-    def _start_server(self, command, log_name="stderr", ready_text="listens on"):
+    def start_server(self, command, log_name="stderr", ready_text="listens on"):
         """Start a background command, and wait until it logs ``ready_text``. Returns no output."""
         log = self.directory / log_name
         with log.open("w") as file:

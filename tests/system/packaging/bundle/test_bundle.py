@@ -2,6 +2,8 @@
 
 import json
 import os
+import re
+import shutil
 import subprocess
 import sys
 import uuid
@@ -9,8 +11,10 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+import trustme
 
 from palclient import __version__
+from palserver.config.files.tls import SYSTEM_CA_BUNDLES
 from tests.support.ports import free_ports
 from tests.support.processes.children import ROOT
 from tests.support.processes.console import ConsoleClient
@@ -25,6 +29,15 @@ from tests.support.systems import needs_linux
 pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(900)]
 
 TIMEOUT_S = 240
+
+LICENSE_PHRASES = {
+    "Apache-2.0": "Apache License",
+    "blessing": "May you do good",
+    "BSD-": "Redistribution and use in source and binary forms",
+    "GCC-exception-3.1": "GCC RUNTIME LIBRARY EXCEPTION",
+    "GPL-3.0": "GNU GENERAL PUBLIC LICENSE Version 3",
+    "MIT": "Permission is hereby granted",
+}
 
 
 def run_without_python(program, *arguments, exit_code=0):
@@ -59,11 +72,25 @@ def test_bundle_contains_licenses_of_bundled_libraries(bundle):
     for name in "palclient python pyinstaller cryptography uvicorn starlette jinja2 httpx".split():
         assert f"\n{name} " in f"\n{index}"
         assert any(file.stat().st_size > 500 for file in (bundle / "licenses" / name).iterdir())
-    assert "ssl" in index
+    # python.org's Python has no separate entry for OpenSSL, and includes its license instead.
+    python_license = "".join(
+        path.read_text("utf-8") for path in (bundle / "licenses" / "python").iterdir()
+    )
+    assert "ssl" in index or re.search("OpenSSL|Apache License", python_license)
     # uvloop contains libuv, so the index lists both or neither.
     assert ("\nlibuv " in index) == ("\nuvloop " in index)
     # readline is under the GPL, and must not be bundled.
     assert "readline" not in index
+
+
+def test_each_library_has_text_of_license_that_index_names(bundle):
+    for line in (bundle / "licenses" / "INDEX.txt").read_text("utf-8").splitlines():
+        files = list((bundle / "licenses" / line.split()[0]).glob("*"))
+        assert files, line
+        text = " ".join(" ".join(file.read_text("latin-1") for file in files).split())
+        for license_name, phrase in LICENSE_PHRASES.items():
+            if f" {license_name}" in line:
+                assert phrase in text, line
 
 
 def test_bundled_palserver_and_palclient_start(bundle):
@@ -99,8 +126,50 @@ def test_bundle_runs_server_guide_and_is_isolated_from_host(bundle, tmp_path):
         # A command under `exec` must not inherit the bundle's library path, and may itself be a
         # bundled executable.
         exec_command = "palclient exec SKETCH --servers 27000@lic1 --"
-        assert "LD_LIBRARY_PATH" not in guide_runner.run(f"{exec_command} env")
+        inherited = guide_runner.run(f"{exec_command} env")
+        assert not re.search("LD_LIBRARY_PATH|SSL|_PYI", inherited)
         assert __version__ in guide_runner.run(f"{exec_command} palserver --version")
+
+
+@needs_linux("conda's OpenSSL")
+def test_bundled_openssl_does_not_contain_build_path(bundle):
+    (library,) = (bundle / "_internal").glob("libcrypto.so*")
+    assert library.read_bytes().count(bytes(ROOT)) == 0
+
+
+@needs_linux("strace")
+@pytest.mark.skipif(not shutil.which("strace"), reason="strace is not installed")
+def test_programs_use_tls_without_opening_build_path(bundle, tmp_path):
+    """On a customer's machine, any user might be able to create that path."""
+
+    def traced(program):
+        # With -D, the program keeps its process ID, so the runner can stop it.
+        return f"strace -D -f -qq -e trace=file -o {next(trace_names)} {program}"
+
+    trace_names = (f"{number}.trace" for number in range(10))
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    authority.issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(tmp_path / "tls.pem")
+
+    with ExitStack() as stack:
+        runner = DocumentedCommandRunner(bundle, tmp_path, stack)
+        runner.run(traced("palserver init site --name lic1 --port 27000"))
+        key, license_text = issue_requested_license(tmp_path / "site" / "request.json")
+        (tmp_path / "site" / "license.dat").write_text(license_text)
+        runner.start_server(traced("palserver run --license site --tls-cert tls.pem"))
+
+        checkout = f"palclient exec SKETCH --servers 27000@lic1 --publisher-key {key} -- echo seat"
+        for setting in "PALCLIENT_CAFILE=ca.pem", "PALCLIENT_TLS=yes SSL_CERT_FILE=ca.pem":
+            assert runner.run(f"{setting} {traced(checkout)}") == "seat\n"
+        # The system's CAs are loaded, and do not include this one.
+        assert "certificate" in runner.run(f"! PALCLIENT_TLS=yes {traced(checkout)} 2>&1")
+
+    traces = [path.read_text() for path in sorted(tmp_path.glob("*.trace"))]
+    assert len(traces) == 5
+    assert any(f'"{path}"' in traces[-1] for path in (*SYSTEM_CA_BUNDLES, "/usr/lib/ssl/cert.pem"))
+    # The temporary directory may be inside the checkout.
+    calls = "".join(traces).replace(str(tmp_path.parent), "").splitlines()
+    assert [call for call in calls if str(ROOT) in call] == []
 
 
 @needs_linux("etcd")

@@ -14,8 +14,9 @@ import trustme
 from palserver.config.files import tls
 from palserver.triad.configuration import load_client_tls
 from tests.support.systems import needs_linux, needs_posix
-from tools.bundle.__main__ import check_glibc, find_etcd, write_zip
-from tools.bundle.licenses import find_packages, write_licenses
+from tools.bundle.__main__ import check_glibc, find_etcd, omit_foreign_c_runtime, write_zip
+from tools.bundle.licenses import BundledPackage, find_packages, write_licenses
+from tools.bundle.openssl import remove_build_path
 
 
 @needs_posix("modes of files")
@@ -115,3 +116,44 @@ def test_libuv_license_is_included_only_if_uvloop_is_bundled(tmp_path, monkeypat
     write_licenses(find_packages([Path(uvloop.loop.__file__)]), tmp_path)
     assert "\nlibuv 1." in (tmp_path / "INDEX.txt").read_text()
     assert "libuv project contributors" in (tmp_path / "libuv" / "LICENSE").read_text()
+
+
+def test_package_without_license_text_causes_warning(tmp_path, capsys):
+    write_licenses([BundledPackage("libnew", "1.0", "MIT", ())], tmp_path)
+    assert "libnew has no license text" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "prefix, replacement", [(b"/home/kit/c++ (2)/env", b"/proc/none"), (b"/conda", b"/proc/")]
+)
+def test_build_path_is_removed_from_libcrypto_without_moving_strings(tmp_path, prefix, replacement):
+    strings = [b'OPENSSLDIR: "@/ssl"', b"cc -I@/include -L@/lib", b"/dev/urandom", b"@/ssl/certs"]
+    original = b"\0".join(strings).replace(b"@", prefix) + b"\0end"
+    (library := tmp_path / "libcrypto.so.3").write_bytes(original)
+
+    remove_build_path(tmp_path)
+
+    content = library.read_bytes()
+    assert [string for string in content.split(b"\0") if string] == [
+        string.replace(b"@", replacement) for string in (*strings, b"end")
+    ]
+    assert content.index(b"/dev/urandom") == original.index(b"/dev/urandom")
+    assert len(content) == len(original)
+
+
+def test_libcrypto_with_unknown_layout_stops_build(tmp_path):
+    (tmp_path / "libcrypto.so.4").write_bytes(b"/home/kit/env/ssl\0")
+    with pytest.raises(SystemExit, match="Cannot find the build path"):
+        remove_build_path(tmp_path)
+
+
+def test_c_runtime_is_omitted_unless_it_is_pythons_own(tmp_path):
+    java = tmp_path / "jdk" / "bin"
+    foreign = [java / "api-ms-win-crt-heap-l1-1-0.dll", java / "UCRTBASE.DLL"]
+    others = [Path(sys.base_prefix, "api-ms-win-crt-math-l1-1-0.dll"), java / "zlib.dll"]
+    (internal_dir := tmp_path / "palserver" / "_internal").mkdir(parents=True)
+    for source in foreign + others:
+        (internal_dir / source.name).touch()
+
+    assert omit_foreign_c_runtime(foreign + others, tmp_path / "palserver") == others
+    assert {path.name for path in internal_dir.iterdir()} == {path.name for path in others}
