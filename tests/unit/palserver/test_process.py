@@ -26,8 +26,8 @@ from palserver.config.split_brain.server_history import (
     write_server_history,
 )
 from palserver.config.split_brain.startup_gate import ServerStatus
+from palserver.events.log import EventLog
 from palserver.history.file import read_rows
-from palserver.model.alerts import Alert
 from palserver.model.requests import Checkout, ClientCall
 from palserver.node.admin_commands import AdminCommandHandler
 from palserver.node.node import LicenseServerNode
@@ -72,6 +72,10 @@ class InProcessServer:
         self.sockets = []
         self._create_web_server = Mock(wraps=process.WebServer)
         monkeypatch.setattr(process, "WebServer", self._create_web_server)
+        self._create_log = Mock(wraps=process.DebugLog)
+        monkeypatch.setattr(process, "DebugLog", self._create_log)
+        self._create_node = process._create_node
+        monkeypatch.setattr(process, "_create_node", self._create_and_record_node)
         monkeypatch.setattr(machine, "resolve_local_addresses", lambda _: ["127.0.0.1"])
         monkeypatch.setattr(machine, "would_shadow_listener", lambda *_: False)
         monkeypatch.setattr(machine, "bind", self._bind)
@@ -81,10 +85,19 @@ class InProcessServer:
         self.sockets.append(socket.create_server(("127.0.0.1", 0)))
         return self.sockets[-1]
 
+    def _create_and_record_node(self, *arguments, **options):
+        self.node, self.admin = self._create_node(*arguments, **options)
+        return self.node, self.admin
+
     @property
-    def node(self):
-        """The node of the most recent run."""
-        return self._create_web_server.call_args.args[0]
+    def run_web_command(self):
+        """The function with which the web server runs admin commands."""
+        return self._create_web_server.call_args.args[2]
+
+    @property
+    def writes_log_in_thread(self):
+        """Whether the most recent run wrote its log outside the event loop."""
+        return self._create_log.call_args.kwargs["use_thread"]
 
     def write_license(self, feature="F", peers=""):
         """Write a license with a unique vendor, because license locks are machine-wide."""
@@ -113,6 +126,10 @@ class InProcessServer:
             id="a", feature="F", version="1.0", count=1, holder={"user": "ann", "host": "pc"}
         )
         return (await self.node.handle_call(ClientCall(request=request))).status
+
+    async def read_term(self):
+        """Return the term that the server reports."""
+        return self.node.common_response_fields()["term"]
 
     def read_log(self):
         """Return the contents of debug.log."""
@@ -166,6 +183,7 @@ def test_new_address_clears_loopback_warning(server, monkeypatch):
     server.run(is_added.wait)
     assert server.node.addresses == ["127.0.0.1", "192.0.2.1"]
     assert server.node.alerts_by_source["listen"] == []
+    WebServer.add_listener.assert_called_once()
 
 
 def test_missing_address_is_error_unless_server_may_wait(server, monkeypatch):
@@ -229,12 +247,14 @@ def test_write_error_in_background_task_stops_server_with_advice(
     assert [sock.fileno() for sock in server.sockets] == [-1]
 
 
-def test_triad_server_starts_managed_etcd_and_is_ready_without_quorum(server, monkeypatch):
+@pytest.fixture
+def etcd(server, monkeypatch):
+    """Make the server part of a triad, and return a mock of its `EtcdSupervisor`."""
     etcd = MagicMock()
-    alert = Alert(kind="etcd", text="etcd has exited.")
+    etcd.disks.alerts = []
 
     def create_supervisor(_settings, _files, alerts):
-        alerts.append(alert)
+        etcd.alerts = alerts
         return etcd
 
     monkeypatch.setattr("palserver.triad.managed_etcd.supervisor.EtcdSupervisor", create_supervisor)
@@ -244,6 +264,10 @@ def test_triad_server_starts_managed_etcd_and_is_ready_without_quorum(server, mo
     monkeypatch.setattr(httpx.AsyncHTTPTransport, "handle_async_request", refuse)
     monkeypatch.setattr(process, "load_server_files", load_files)
     server.write_license(peers="SERVER lic2 0200DEADBEE2 27000\nSERVER lic3 0200DEADBEE3 27000\n")
+    return etcd
+
+
+def test_triad_server_starts_managed_etcd_and_is_ready_without_quorum(server, etcd):
     server.state_dir.mkdir(mode=0o700)
     write_server_history(server.state_dir, MembershipHistory(term=7))
     server.run()
@@ -252,8 +276,56 @@ def test_triad_server_starts_managed_etcd_and_is_ready_without_quorum(server, mo
     assert server.node.store.prober.max_standalone_term == 7
     assert etcd.has_quorum() is False
     assert etcd.divergence.get_prefix() == server.node.store.etcd.prefix
-    assert server.node.alerts_by_source["member"] == [alert]
+    assert server.node.alerts_by_source["member"] is etcd.alerts
+    assert server.node.alerts_by_source["member disks"] is etcd.disks.alerts
+    assert server.admin._managed_etcd is etcd
     assert (server.state_dir / ETCD_MODE_FILE).exists()
+    assert not server.writes_log_in_thread
+
+
+def test_disk_monitor_learns_that_etcd_is_slow_or_member_is_not_voting(server, etcd):
+    server.run()
+    store = server.node.store
+    for latency_s, is_voting, is_slow in [(0, True, False), (0, False, True), (60, True, True)]:
+        store.etcd_health.record_latency(latency_s)
+        store.local_member.is_voting = is_voting
+        assert etcd.disks.is_etcd_slow() is is_slow
+
+
+def test_single_server_writes_log_in_thread(server):
+    """Otherwise a log line would block the renewals while the disk is stalled."""
+    server.run()
+    assert server.writes_log_in_thread
+
+
+def test_server_runs_background_jobs_and_closes_web_server(server, monkeypatch):
+    methods = {
+        LicenseServerNode: ["tick_forever", "publish_health"],
+        AdminCommandHandler: ["sync_peers", "sync_server_keys", "watch_files"],
+        EventLog: ["flush_periodically"],
+        WebServer: ["serve", "close"],
+    }
+    mocks = {}
+    for owner, names in methods.items():
+        for name in names:
+            mocks[name] = AsyncMock()
+            monkeypatch.setattr(owner, name, mocks[name])
+    server.run()
+    assert [name for name, mock in mocks.items() if not mock.await_count] == []
+
+
+def test_commands_from_web_command_line_and_signal_are_audited(server, monkeypatch):
+    monkeypatch.setattr(AdminCommandHandler, "execute", AsyncMock(return_value={"changes": []}))
+
+    async def send_commands():
+        audited = asyncio.Queue()
+        server.node.events.record = audited.put_nowait
+        await server.run_web_command("reread", {})
+        await asyncio.to_thread(send_command, server.state_dir, "reread")
+        server.license_server.reread()
+        return [event.kind for _ in range(3) for event in await audited.get()]
+
+    assert server.run(send_commands) == ["reread"] * 3
 
 
 def test_server_shortens_thread_switch_interval(server):
@@ -276,13 +348,23 @@ def test_store_is_closed_before_waiting_for_clients(server, monkeypatch):
     assert store_was_open == [False]
 
 
-def test_standalone_server_continues_triad_whose_peers_are_unknown(server):
-    server.state_dir.mkdir(mode=0o700)
-    lineage = SeatTableLineage(WriteId(3, 0, "election"), SeatTableMetadata(cluster="ours"))
-    with closing(LocalSeatTableCopy(server.state_dir)) as copy:
+def write_triad_copy(state_dir, term):
+    lineage = SeatTableLineage(WriteId(term, 0, "election"), SeatTableMetadata(cluster="ours"))
+    with closing(LocalSeatTableCopy(state_dir)) as copy:
         copy.replace(lineage.to_rows())
 
-    async def read_term():
-        return server.node.common_response_fields()["term"]
 
-    assert server.run(read_term) > 3
+def test_standalone_server_continues_triad_whose_peers_are_unknown(server):
+    server.state_dir.mkdir(mode=0o700)
+    write_triad_copy(server.state_dir, term=3)
+    assert server.run(server.read_term) > 3
+
+
+@pytest.mark.parametrize("seen_term, copied_term", [(7, 3), (3, 7)])
+def test_former_triad_server_starts_above_seen_and_copied_terms(server, seen_term, copied_term):
+    server.state_dir.mkdir(mode=0o700)
+    triad = [ServerIdentity(address) for address in ("27000@lic1", "1@b", "1@c")]
+    history = MembershipHistory(term=seen_term).with_current_servers(triad, 0.0)
+    write_server_history(server.state_dir, history)
+    write_triad_copy(server.state_dir, copied_term)
+    assert server.run(server.read_term) > 7
