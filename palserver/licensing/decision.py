@@ -51,12 +51,14 @@ class RequestDecision:
             seats again.
         records: The new seat table records, which are stored atomically.
         usage_events: The events to log when the response is sent.
+        stall_response: A response that is safe without ``required_write``, in case that stalls.
     """
 
     response: ApiResponse
     required_write: int = 0
     records: tuple[Record, ...] = ()
     usage_events: tuple[UsageEvent, ...] = ()
+    stall_response: ApiResponse | None = None
 
 
 def deny(request: Checkout, error: ApiResponse) -> RequestDecision:

@@ -23,6 +23,7 @@ from palserver.background import run_in_background
 from palserver.events.causes import CheckoutDenialExplainer
 from palserver.history.recorder import Change
 from palserver.licensing.decision import RequestDecision
+from palserver.licensing.handlers.renewals import confirm_stored_leases
 from palserver.licensing.rules.option_rules import OptionsFileRuleIndex, build_option_rules
 from palserver.licensing.service import LicenseRequestDispatcher
 from palserver.licensing.tracking.queue import QUEUED_PREFIX
@@ -33,7 +34,7 @@ from palserver.model.clock_trust import CLOCK_JUMP_THRESHOLD_S
 from palserver.model.matched_text import CANNOT_STORE
 from palserver.model.node_config import NodeConfig
 from palserver.model.problems import ApiResponse, problem_response
-from palserver.model.requests import Checkout, Request, Return
+from palserver.model.requests import Checkout, Renew, Request, Return
 from palserver.model.seats import (
     Record,
     RecordVersion,
@@ -112,6 +113,7 @@ class MasterRequestProcessor:
         self._counted_ahead: tuple[HeldSeatCounts, Sequence[Record]] | None = None
         self._table.set_features(config.features)
         self._table.advance_fencing_token(first_fencing_token(term.number))
+        self._committed_seq = self._table.seq  # Grants with a higher token are not stored yet.
         self._denial_explainer = CheckoutDenialExplainer(self._table)
         self.service = self._create_service(config)
 
@@ -156,6 +158,10 @@ class MasterRequestProcessor:
         )
         if isinstance(request, Checkout) and request.queue:
             self._record_grant_from_queue(request, decision)
+        if isinstance(request, Renew) and decision.required_write > self._committed_op:
+            state = self.service.state
+            stall_response = confirm_stored_leases(state, decision.response, self._committed_seq)
+            decision = replace(decision, stall_response=stall_response)
         if decision.response.status == HTTPStatus.CONFLICT:
             # Clients treat a denial as final, so delay it until all earlier writes have committed.
             # Otherwise it could be based on grants that are later lost.
@@ -265,6 +271,7 @@ class MasterRequestProcessor:
         changes, self._pending_changes = self._pending_changes, []
         events, self._pending_events = self._pending_events, []
         last_op = self.next_version.op - 1
+        last_seq = self._table.seq
         if records:
             await self._store.write(records)
         self._on_commit(changes, events)
@@ -274,6 +281,7 @@ class MasterRequestProcessor:
             self._is_stepping_down = True
             return
         self._committed_op = last_op
+        self._committed_seq = last_seq
         self._grants_from_queue = {
             checkout_id: op for checkout_id, op in self._grants_from_queue.items() if op > last_op
         }
@@ -333,7 +341,7 @@ class MasterRequestProcessor:
         """
         grant = decision.response.body
         if grant.get("id") not in self._grants_from_queue:
-            return STALLED
+            return decision.stall_response or STALLED
         state = self.service.state
         length = state.queue.length(str(grant["feature"])) + 1
         body = {"id": grant["id"], "position": 1, "of": length, "poll_s": state.queue_poll_s}

@@ -7,7 +7,9 @@ off a deposed master as it does for checkouts. The caller must check that it is 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from itertools import chain
+from typing import cast
 
 from palserver.licensing.decision import MAX_PENDING_RECORDS, RequestDecision
 from palserver.licensing.handlers.ttl_extension import build_ttl_extensions
@@ -51,6 +53,25 @@ def handle_renewal(
     records, events = state.release(revoked_ids, now, reason=LICENSE_ENDED)
     records += chain.from_iterable(ttl_updates.values())
     return state.build_decision(ApiResponse(status=200, body=body), records, events, required_write)
+
+
+def confirm_stored_leases(
+    state: MasterTermState, response: ApiResponse, max_stored_seq: int
+) -> ApiResponse | None:
+    """Limit a renewal's response to what the store has. Return None if it is missing a grant.
+
+    A lease's record is rewritten when it inherits a shared seat, moves, or gets a longer TTL. The
+    stored record protects the lease just as well, and has the same fencing token. Only TTLs from
+    the configured one upward are ever raised, so the stored TTL is at least the one reported here.
+    """
+    results = dict(cast("Mapping[str, Mapping[str, object]]", response.body["results"]))
+    for checkout_id, result in results.items():
+        seat = state.table.first_seat(checkout_id)
+        if seat and "ttl_s" in result:
+            if seat.seq > max_stored_seq:
+                return None
+            results[checkout_id] = {"ttl_s": min(require_grant(seat).ttl_s, state.config.ttl_s)}
+    return replace(response, body={**response.body, "results": results})
 
 
 def _plan_ttl_increases(

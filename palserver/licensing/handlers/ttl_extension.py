@@ -3,7 +3,8 @@
 The ``adaptive_ttl`` module decides when. Two rules ensure that a seat is never freed while in use:
 
 - The longer TTL is stored before the client learns of it, so that the next master honors it.
-- A TTL is never shortened again, because the client might miss that response.
+- A TTL is never shortened again, because the client might miss that response. A server
+  with a stalled disk may report a shorter one, but still keeps the seat for the longer TTL.
 """
 
 from __future__ import annotations

@@ -108,6 +108,7 @@ def test_seats_and_queue_survive_stall_longer_than_ttl(site, disk, fault):
         with Client(server.servername) as client, pytest.raises(PalError) as error:
             client.checkout("SPARE")
         assert "cannot store seats" in str(error.value)
+        assert "Try again later" in error.value.advice
         assert get_health(server) == (503, "read_only")
         assert "disk is not responding" in server.status()["warnings"][0]["text"]
         server.wait_for_log("disk is not responding")
@@ -122,6 +123,25 @@ def test_seats_and_queue_survive_stall_longer_than_ttl(site, disk, fault):
     assert server.status()["term"] == term
     assert server.pool()["in_use"] == 2
     wait_until(lambda: "DENIED" in (server.state_dir / "debug.log").read_text(), "the log")
+
+
+def test_application_keeps_its_leases_when_partner_exits_during_stall(site, disk):
+    """The partner's exit rewrites the record of the lease that inherits the shared seat."""
+    site.server.write_license(F="permanent 1 DUP_GROUP=UH", SPARE="permanent 1")
+    server = start(site, disk)
+    partner = hold_seat(site)
+    client = site.leases.enter_context(Client(server.servername, reacquire="never"))
+    leases = [site.leases.enter_context(client.checkout(feature)) for feature in ("F", "SPARE")]
+    disk.delay_s = FOREVER_S
+    partner.checkin()
+    assert_lease_outlasts_ttl(server, leases[0])
+    assert get_health(server) == (503, "read_only")
+    assert leases[1].valid
+
+    server.kill()
+    disk.delay_s = 0
+    server.start()
+    assert all(server.renews(lease.id) for lease in leases)
 
 
 def test_seat_survives_flushes_that_hang_and_fail(site, disk):

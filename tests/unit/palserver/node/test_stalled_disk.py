@@ -22,7 +22,10 @@ TTL_S = 30
 
 
 class StallingServer:
-    """A server with two seats of F. Between `stall` and `resume`, its store's thread hangs."""
+    """A server with two seats of F. Between `stall` and `resume`, its store's thread hangs.
+
+    It also has seats of SHARED, which all clients share.
+    """
 
     def __init__(self, loop, node, admin):
         self.loop = loop
@@ -50,6 +53,12 @@ class StallingServer:
         self._disk_responds.set()
         self.advance(0.5)
 
+    def finish_one_commit(self):
+        """Let the commit that hangs finish, and make the next one hang."""
+        self._disk_responds.set()
+        self._disk_responds.clear()
+        self.advance(0.5)
+
     def advance(self, seconds):
         """Run the server for this much virtual time."""
         self.loop.advance(seconds)
@@ -67,17 +76,20 @@ class StallingServer:
     def checkout(self, checkout_id, **fields):
         """Request a seat; see `send`."""
         holder = {"user": checkout_id, "host": "pc"}
-        return self.send(
-            Checkout(id=checkout_id, feature="F", version="1.0", count=1, holder=holder, **fields)
-        )
+        fields = {"feature": "F", "count": 1} | fields
+        return self.send(Checkout(id=checkout_id, version="1.0", holder=holder, **fields))
 
     def checkin(self, checkout_id):
         """Check in a seat; see `send`."""
         return self.send(Return(ids=(checkout_id,)))
 
+    def renew(self, *ids):
+        """Renew leases; see `send`."""
+        return self.send(Renew(ids=ids))
+
     def renews(self, checkout_id):
         """Return whether a lease is renewed. Fail if the renewal waits for the disk."""
-        results = self.send(Renew(ids=(checkout_id,))).result().body["results"]
+        results = self.renew(checkout_id).result().body["results"]
         return "ttl_s" in results[checkout_id]
 
     def warnings(self):
@@ -91,6 +103,7 @@ def server(tmp_path, virtual_loop):
     settings = Settings(license=tmp_path / "license.dat", state_dir=tmp_path, ttl=TTL_S)
     settings.license.write_text(
         "SERVER 127.0.0.1 ANY 27000\nVENDOR acme\nFEATURE F acme 1.0 permanent 2 SIGN=0123ABCD\n"
+        "FEATURE SHARED acme 1.0 permanent 2 DUP_GROUP=H SIGN=0123ABCD\n"
     )
     with closing(DebugLog(tmp_path, "acme")) as debug_log:
         node, admin = _create_node(settings, load_files(settings), debug_log, LicenseLock(), 27000)
@@ -224,6 +237,69 @@ def test_ttl_is_not_extended_during_stall(server):
     server.node.adaptive_ttl.extended_ttl_s = 10 * TTL_S
     server.advance(1)
     assert server.renews("holder")
+
+
+@pytest.mark.parametrize("renew_after_s", [1, STALL_THRESHOLD_S + 1])
+@pytest.mark.parametrize("rewrite", ["partner-exits", "larger-partner-starts"])
+def test_rewritten_lease_and_others_in_its_request_are_renewed(server, rewrite, renew_after_s):
+    if rewrite == "partner-exits":
+        server.checkout("partner", feature="SHARED")
+    server.checkout("a", feature="SHARED", ttl_s=TTL_S - 5)
+    server.stall()
+    if rewrite == "partner-exits":
+        server.checkin("partner")
+    else:
+        server.checkout("partner", feature="SHARED", count=2)
+    server.advance(renew_after_s)
+    for _ in range(4):
+        renewal = server.renew("a", "holder", "unknown")
+        server.advance(TTL_S / 3)
+        results = renewal.result().body["results"]
+        assert results["a"] == {"ttl_s": TTL_S - 5}
+        assert results["holder"] == {"ttl_s": TTL_S}
+        assert results["unknown"]["status"] == 404
+
+
+def test_renewal_does_not_confirm_unstored_grant_even_if_it_was_rewritten(server):
+    server.checkout("partner", feature="SHARED")
+    stall_on(server, server.checkout, "a", feature="SHARED")
+    assert server.renew("holder", "a").result().status == 503
+    server.checkin("partner")
+    assert server.renew("a").result().status == 503
+
+
+def test_grant_that_arrived_during_previous_commit_is_not_taken_for_stored(server):
+    server.stall()
+    server.checkout("a")
+    server.checkout("b", feature="SHARED")
+    server.finish_one_commit()
+    server.advance(STALL_THRESHOLD_S)
+    assert server.renews("a")
+    assert server.renew("b").result().status == 503
+
+
+def test_longer_ttl_is_not_reported_until_it_is_stored(server):
+    server.node.adaptive_ttl.extended_ttl_s = 10 * TTL_S
+    server.advance(1)
+    first_response = stall_on(server, server.renew, "holder")
+    for response in (first_response, server.renew("holder").result()):
+        assert response.body["results"] == {"holder": {"ttl_s": TTL_S}}
+    server.resume()
+    assert server.renew("holder").result().body["results"] == {"holder": {"ttl_s": 10 * TTL_S}}
+
+
+def test_checkin_of_held_and_unknown_ids_during_stall_frees_seat(server):
+    stall_on(server, server.checkout, "a")
+    server.send(Return(ids=("unknown", "holder")))
+    assert not server.node.master.is_held("holder")
+
+
+def test_failed_commit_is_not_reported_as_stall_later(server):
+    with patch("palserver.store.seat_file.to_json", side_effect=sqlite3.OperationalError):
+        assert server.checkout("a").result().status == 503
+    server.advance(STALL_THRESHOLD_S + 1)
+    assert server.warnings() == []
+    assert server.node.health() == "master"
 
 
 def test_remove_during_stall_fails_and_releases_nothing(server):
