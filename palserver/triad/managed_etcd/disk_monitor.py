@@ -4,6 +4,8 @@ Every read and write waits for the leader's flushes. If they are just fast enoug
 heartbeats, etcd keeps that leader, although all three servers' etcd leases expire.
 
 The leadership only moves to a much faster disk, so it does not circulate if all disks are slow.
+It also stays while the third member is down. Every quorum then includes the slow member, which does
+less harm as the leader: a leader sends its entries before it flushes, but a follower replies after.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ CHECK_PAUSE_S = 4.0
 REQUEST_TIMEOUT_S = 10.0  # A member with a slow disk responds late.
 MAX_FLUSH_SHARE = 0.2  # Of etcd's election timeout.
 MIN_SPEEDUP = 3
+FOLLOWERS = 2
 
 log = logging.getLogger("palserver")
 
@@ -30,6 +33,11 @@ log = logging.getLogger("palserver")
 class _Timing(NamedTuple):
     flush_s: float
     round_trip_s: float
+    active_peers: int
+
+    @property
+    def total_s(self) -> float:
+        return self.flush_s + self.round_trip_s
 
 
 class DiskMonitor:
@@ -67,6 +75,10 @@ class DiskMonitor:
         leader = next((member for member in statuses if _is_leader(statuses[member])), None)
         if leader is None or not self._is_slow(timings[leader]):
             return
+        # A member behind a firewall cannot be measured either, but the leader gets its votes.
+        is_member_down = len(timings) < len(members) and timings[leader].active_peers < FOLLOWERS
+        if is_member_down:
+            return
         # The leader's own server goes first, because it can compare both followers. The others
         # step in one check later, since servers before 0.15.0 do not hand over.
         if leader not in {local, last_slow_leader}:
@@ -81,7 +93,7 @@ class DiskMonitor:
             and MIN_SPEEDUP * timings[member].flush_s <= timings[leader].flush_s
         ]
         if candidates:
-            target = min(candidates, key=lambda member: sum(timings[member]))
+            target = min(candidates, key=lambda member: timings[member].total_s)
             await _transfer(etcd, leader, target, statuses[target]["header"]["member_id"])
 
     async def _measure(
@@ -102,7 +114,7 @@ class DiskMonitor:
                 self._slow_members[member] = samples.second
             if flush_s is None:
                 continue
-            timings[member] = _Timing(flush_s, samples.round_trip_s)
+            timings[member] = _Timing(flush_s, samples.round_trip_s, samples.active_peers)
             if self._is_slow(timings[member]):
                 self._slow_members[member] = samples.second
             elif flush_s < self._max_flush_s / 2:  # The margin keeps the warning from flapping.

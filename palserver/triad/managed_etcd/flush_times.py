@@ -22,6 +22,10 @@ FIRST_REQUEST_ROUND_TRIPS = 3  # TCP, TLS and HTTP. The second request reuses th
 _FLUSH_METRIC = re.compile(
     r"^etcd_disk_wal_fsync_duration_seconds_(sum|count) (\S+)$", re.MULTILINE
 )
+# The sender 0 stands for the heartbeats of the connections themselves.
+_RECEIVED_METRIC = re.compile(
+    r'^etcd_network_peer_received_bytes_total\{From="(?!0")(\w+)"\} (\S+)$', re.MULTILINE
+)
 
 
 class FlushTotals(NamedTuple):
@@ -38,11 +42,16 @@ class FlushTotals(NamedTuple):
 
 
 class FlushSamples(NamedTuple):
-    """Two readings of a member's metrics, and how long it took to respond."""
+    """Two readings of a member's metrics, and how long it took to respond.
+
+    Attributes:
+        active_peers: The number of members that sent it Raft messages between the readings.
+    """
 
     first: FlushTotals
     second: FlushTotals
     round_trip_s: float
+    active_peers: int
 
 
 async def sample_flushes(member: EtcdMember, tls: ssl.SSLContext) -> FlushSamples | None:
@@ -52,18 +61,24 @@ async def sample_flushes(member: EtcdMember, tls: ssl.SSLContext) -> FlushSample
         async with httpx.AsyncClient(
             verify=tls, trust_env=False, timeout=REQUEST_TIMEOUT_S
         ) as http:
-            first, first_response_s = await _read_totals(http, url)
+            first, first_response_s = await _read_metrics(http, url)
             await asyncio.sleep(SAMPLE_INTERVAL_S)
-            second, second_response_s = await _read_totals(http, url)
+            second, second_response_s = await _read_metrics(http, url)
         round_trip_s = max(first_response_s / FIRST_REQUEST_ROUND_TRIPS, second_response_s)
-        return FlushSamples(first, second, round_trip_s)
+        changed_counters = {*_RECEIVED_METRIC.findall(second)} - {*_RECEIVED_METRIC.findall(first)}
+        return FlushSamples(
+            _parse_totals(first), _parse_totals(second), round_trip_s, len(changed_counters)
+        )
     return None
 
 
-async def _read_totals(http: httpx.AsyncClient, url: httpx.URL) -> tuple[FlushTotals, float]:
-    """Return a member's totals, and the response time."""
+async def _read_metrics(http: httpx.AsyncClient, url: httpx.URL) -> tuple[str, float]:
+    """Return a member's metrics, and the response time."""
     started_at = clock.elapsed_s()
     response = await http.get(url, extensions=tls_extensions(url))
-    response_s = clock.elapsed_s() - started_at
-    values = dict(_FLUSH_METRIC.findall(response.text))
-    return FlushTotals(float(values["count"]), float(values["sum"])), response_s
+    return response.text, clock.elapsed_s() - started_at
+
+
+def _parse_totals(metrics: str) -> FlushTotals:
+    values = dict(_FLUSH_METRIC.findall(metrics))
+    return FlushTotals(float(values["count"]), float(values["sum"]))

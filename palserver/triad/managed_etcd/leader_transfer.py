@@ -22,6 +22,7 @@ from palserver.triad.etcd.member_config import EtcdMember
 
 CHECK_INTERVAL_S = 0.5
 PROBE_TIMEOUT_S = 1.5
+MAX_LEADER_RESPONSE_S = 0.5
 MIN_TRANSFER_INTERVAL_S = 10.0
 """Leaves the servers time to rejoin before the leader can change again."""
 
@@ -31,7 +32,7 @@ log = logging.getLogger("palserver")
 class _Follower(NamedTuple):
     host: str
     member_id: str
-    reaches_leader: bool
+    is_blocked: bool
 
 
 async def transfer_if_unreachable(
@@ -47,9 +48,10 @@ async def transfer_if_unreachable(
     leader_id = status["leader"]
     if leader_id != status["header"].get("member_id"):
         return False
-    results = await asyncio.gather(*(_probe_follower(etcd, peer, leader_id) for peer in peers))
+    probes = [_probe_follower(etcd, peer, local, leader_id) for peer in peers]
+    results = await asyncio.gather(*probes)
     followers = [follower for follower in results if follower]
-    if not followers or any(follower.reaches_leader for follower in followers):
+    if not followers or not all(follower.is_blocked for follower in followers):
         return False
     # Prefer the tertiary, because a failover is slower if the master is also etcd's leader.
     target = followers[-1]
@@ -70,18 +72,31 @@ async def transfer_if_unreachable(
     return True
 
 
-async def _probe_follower(etcd: EtcdClient, peer: EtcdMember, leader_id: str) -> _Follower | None:
+async def _probe_follower(
+    etcd: EtcdClient, peer: EtcdMember, leader: EtcdMember, leader_id: str
+) -> _Follower | None:
     """Test whether a peer can forward a lease request. Return None unless it follows the leader."""
     member_id = await _query_follower_id(etcd, peer, leader_id)
     if not member_id:
         return None
-    # Only the leader can respond to this, even though the lease does not exist.
-    response = await etcd.call_member(peer.url(), "lease/timetolive", {"ID": "1"}, PROBE_TIMEOUT_S)
-    reaches_leader = not isinstance(response, EtcdError)
+    # Since etcd 3.5, the leader responds only after applying its writes, which a slow disk delays.
+    # A failure therefore points to the network only if the leader itself responds promptly.
+    peer_responds, leader_responds = await asyncio.gather(
+        _responds_to_lease_request(etcd, peer, PROBE_TIMEOUT_S),
+        _responds_to_lease_request(etcd, leader, MAX_LEADER_RESPONSE_S),
+    )
     # The request also fails if the peer has stopped meanwhile, which is no sign of a firewall.
-    if not reaches_leader and not await _query_follower_id(etcd, peer, leader_id):
+    if not peer_responds and not await _query_follower_id(etcd, peer, leader_id):
         return None
-    return _Follower(peer.host, member_id, reaches_leader)
+    return _Follower(peer.host, member_id, is_blocked=leader_responds and not peer_responds)
+
+
+async def _responds_to_lease_request(
+    etcd: EtcdClient, member: EtcdMember, timeout_s: float
+) -> bool:
+    # Only the leader can respond to this, even though the lease does not exist.
+    response = await etcd.call_member(member.url(), "lease/timetolive", {"ID": "1"}, timeout_s)
+    return not isinstance(response, EtcdError)
 
 
 async def _query_follower_id(etcd: EtcdClient, peer: EtcdMember, leader_id: str) -> str:

@@ -107,7 +107,20 @@ def test_slow_leader_avoids_faulty_follower(triad, disks, fault):
     assert "is slow. Transferring the leadership to lic3" not in logs(triad)
 
 
+def test_slow_leader_stays_until_stopped_server_is_back(triad, disks):
+    start_with_leader(triad, triad.primary)
+    triad.tertiary.power_off()
+    disks[triad.primary].delay_s = SLOW_FLUSH_S
+    wait_for(lambda: blamed_hosts(logs(triad)), "a warning", 60)
+    time.sleep(SEVERAL_CHECKS_S)
+    assert triad.count_leader_transfers() == 0
+
+    triad.tertiary.restart()
+    wait_for_leader_among(triad.secondary, triad.tertiary, timeout_s=60)
+
+
 def test_three_slow_disks_are_named_and_cause_no_handover(triad, disks):
+    """Run this with ETCD=PATH for 3.5 or later too, whose leader delays the test for a firewall."""
     workload = start_with_leader(triad, triad.primary)
     for disk in disks.values():
         disk.delay_s = SLOW_FLUSH_S
@@ -116,8 +129,8 @@ def test_three_slow_disks_are_named_and_cause_no_handover(triad, disks):
     warnings = triad.primary.warnings()
     assert blamed_hosts(warnings) == {"lic1", "lic2", "lic3"}
     assert "HEARTBEAT_INTERVAL" in warnings
-    assert "TCP ports" not in warnings
-    assert count_disk_transfers(triad) == 0
+    assert "TCP ports" not in warnings + logs(triad)
+    assert triad.count_leader_transfers() == 0
 
     for disk in disks.values():
         disk.delay_s = 0

@@ -25,6 +25,7 @@ etcd_disk_wal_fsync_duration_seconds_bucket{{le="+Inf"}} {count:g}
 etcd_disk_wal_fsync_duration_seconds_sum {sum}
 etcd_disk_wal_fsync_duration_seconds_count {count:g}
 """
+RECEIVED_METRIC = 'etcd_network_peer_received_bytes_total{{From="{sender}"}} {total}\n'
 
 
 class StubCluster:
@@ -34,6 +35,7 @@ class StubCluster:
         flush_s: By host, how long the flush before each request takes. None is an idle member.
         response_s: By host, how long its metrics take.
         pages: By host, a text or an error in place of its metrics.
+        voters: The hosts that send Raft messages.
     """
 
     def __init__(self, loop):
@@ -43,6 +45,8 @@ class StubCluster:
         self.flush_s = dict.fromkeys(HOST_BY_URL.values(), 0.002)
         self.response_s = dict.fromkeys(HOST_BY_URL.values(), 0.01)
         self.pages = {}
+        self.voters = set(self.flush_s)
+        self.sent_bytes = Counter(dict.fromkeys(self.voters, 500))
         self.totals = {host: Counter(count=1000, sum=2) for host in self.flush_s}
         self.etcd = make_stubbed_client()
         self.gateway = self.etcd.gateway
@@ -58,7 +62,13 @@ class StubCluster:
         await asyncio.sleep(self.response_s[host])
         if self.flush_s[host] is not None:
             self.totals[host].update(count=1, sum=self.flush_s[host])
-        page = self.pages.get(host, METRICS.format(**self.totals[host]))
+        self.sent_bytes.update(["0", *self.voters])
+        metrics = METRICS.format(**self.totals[host]) + "".join(
+            RECEIVED_METRIC.format(sender=sender, total=total)
+            for sender, total in self.sent_bytes.items()
+            if sender != host
+        )
+        page = self.pages.get(host, metrics)
         if isinstance(page, Exception):
             raise page
         return httpx.Response(200, text=page)
@@ -102,6 +112,14 @@ def test_warning_names_slow_machine_and_keeps_its_text_until_disk_is_clearly_fas
 
     cluster.check(lic3=0.04)
     assert cluster.blamed == []
+
+
+def test_warnings_reach_caller_that_holds_list(cluster):
+    alerts = cluster.monitor.alerts
+    cluster.check(lic3=0.4)
+    assert len(alerts) == 1
+    cluster.check(lic3=0.002)
+    assert alerts == []
 
 
 def test_longer_election_timeout_allows_slower_disk(cluster):
@@ -184,6 +202,28 @@ def test_target_must_flush_three_times_faster(cluster, flush_s, transfers):
 def test_target_must_respond_and_follow_leader(cluster, status):
     cluster.gateway.responses[MEMBERS[1].url()] = status
     assert cluster.check(lic1=0.4, lic3=0.05) == [("lic1", "lic3")]
+
+
+def test_slow_leader_stays_until_stopped_member_is_back(cluster):
+    cluster.pages["lic3"] = httpx.ConnectError("refused")
+    cluster.voters.remove("lic3")
+    assert cluster.check(lic1=0.4, lic3=0.02) == cluster.check() == []
+    assert cluster.blamed == ["lic1"]
+
+    cluster.pages.clear()
+    cluster.voters.add("lic3")
+    assert cluster.check() == [("lic1", "lic2")]
+
+
+def test_slow_leader_hands_over_if_silent_member_votes(cluster):
+    """A member behind a firewall votes over the connections that it opens."""
+    cluster.pages["lic3"] = httpx.ConnectTimeout("dropped")
+    assert cluster.check(lic1=0.4) == [("lic1", "lic2")]
+
+
+def test_slow_leader_hands_over_if_all_members_flush_although_it_reports_no_traffic(cluster):
+    cluster.voters.clear()
+    assert cluster.check(lic1=0.4, lic3=0.02) == [("lic1", "lic2")]
 
 
 def test_healthy_leader_stays_although_follower_is_slow_and_other_is_faster(cluster):

@@ -24,10 +24,11 @@ class StubEtcd:
         self.cut_off_from_leader = cut_off_from_leader
         self.down = down
         self.leaderless = leaderless
+        self.apply_delay_s = 0  # How long the leader takes to respond to a lease request.
         self.transfer_response = {}
         self.transfers = []
 
-    async def call_member(self, url, path, body, _timeout_s):
+    async def call_member(self, url, path, body, timeout_s):
         """Imitate `EtcdClient.call_member`, which returns errors, and record transfers."""
         host = HOST_BY_URL[url]
         response = {"header": {"member_id": host}}
@@ -36,6 +37,8 @@ class StubEtcd:
         if path == "maintenance/status":
             return response if host in self.leaderless else response | {"leader": self.leader}
         if path == "lease/timetolive":
+            if self.apply_delay_s > timeout_s:
+                return TIMEOUT
             # A follower forwards this request to the leader, so it fails if that path is blocked.
             return TIMEOUT if host in self.cut_off_from_leader else response
         assert path == "maintenance/transfer-leadership"
@@ -65,7 +68,7 @@ def test_transfer_skips_member_that_is_down():
 def test_followers_that_stop_between_probes_are_not_blamed_on_firewall(caplog):
     class StoppingEtcd(StubEtcd):
         async def call_member(self, url, path, *arguments):
-            if path == "lease/timetolive":
+            if path == "lease/timetolive" and HOST_BY_URL[url] in PEERS:
                 self.down = [*self.down, HOST_BY_URL[url]]
             return await super().call_member(url, path, *arguments)
 
@@ -73,6 +76,16 @@ def test_followers_that_stop_between_probes_are_not_blamed_on_firewall(caplog):
     assert not transfer_from_lic1_if_unreachable(etcd)
     assert etcd.transfers == []
     assert not caplog.records
+
+
+@pytest.mark.parametrize("delay_s, is_blamed", [(0.4, True), (0.6, False), (20, False)])
+def test_firewall_is_blamed_only_if_leader_itself_responds_promptly(caplog, delay_s, is_blamed):
+    """Forwarded requests also fail while the leader waits for its disk."""
+    etcd = StubEtcd(cut_off_from_leader=PEERS)
+    etcd.apply_delay_s = delay_s
+    assert transfer_from_lic1_if_unreachable(etcd) == is_blamed
+    assert bool(etcd.transfers) == is_blamed
+    assert ("TCP ports" in caplog.text) == is_blamed
 
 
 def test_failed_transfer_is_logged(caplog):

@@ -486,7 +486,7 @@ def test_disks_are_checked_only_without_quorum_or_while_etcd_is_slow(
 
 
 def test_disks_are_checked_with_current_certificate_until_warning_clears(etcd):
-    etcd.sample_flushes.return_value = FlushSamples(FlushTotals(0, 0), FlushTotals(1, 0.11), 0)
+    etcd.sample_flushes.return_value = FlushSamples(FlushTotals(0, 0), FlushTotals(1, 0.11), 0, 2)
     etcd.start()
     etcd.loop.advance(1)
     assert len(etcd.supervisor.disks.alerts) == len(MEMBERS)
@@ -495,7 +495,7 @@ def test_disks_are_checked_with_current_certificate_until_warning_clears(etcd):
 
     etcd.supervisor.has_quorum = lambda: True
     etcd.files.etcd_tls.current = "renewed"
-    etcd.sample_flushes.return_value = FlushSamples(FlushTotals(0, 0), FlushTotals(1, 0.01), 0)
+    etcd.sample_flushes.return_value = FlushSamples(FlushTotals(0, 0), FlushTotals(1, 0.01), 0, 2)
     etcd.loop.advance(3 * CHECK_PAUSE_S)
     assert etcd.supervisor.disks.alerts == []
     assert etcd.sample_flushes.await_count == 2 * len(MEMBERS)
