@@ -43,7 +43,10 @@ def open_private(path: str | os.PathLike[str], flags: int) -> int:
 
 def create_private_database(path: str | os.PathLike[str]) -> None:
     """Create any missing files of an SQLite database, with owner-only access."""
-    os.close(open_private(path, os.O_RDWR | os.O_CREAT))
+    # On POSIX, closing any descriptor of a file releases this process's SQLite locks on it.
+    is_usable = os.path.isfile(path) and os.access(path, os.R_OK | os.W_OK)
+    if sys.platform == "win32" or not is_usable:
+        os.close(open_private(path, os.O_RDWR | os.O_CREAT))
     if sys.platform == "win32":
         # On Windows these would inherit the directory's ACL. On POSIX, SQLite copies the file mode.
         for suffix in ("-wal", "-shm"):

@@ -2,11 +2,13 @@
 
 import os
 import sys
+from unittest.mock import Mock
 
 import pytest
 
 from palclient.platforms.files import (
     best_effort_lock,
+    create_private_database,
     make_private,
     make_private_directory,
     open_private,
@@ -24,6 +26,17 @@ def test_open_private_creates_private_file_and_honors_mode(tmp_path):
         pass
     assert path.read_bytes() == b"a\na\n"
     assert is_private(path)
+
+
+def test_existing_database_is_not_opened_because_closing_it_releases_posix_locks(
+    tmp_path, monkeypatch
+):
+    path = tmp_path / "history.db"
+    create_private_database(path)
+    assert is_private(path)
+    monkeypatch.setattr(os, "close", close := Mock(wraps=os.close))
+    create_private_database(path)
+    assert close.called == (sys.platform == "win32")
 
 
 def test_make_private_directory_is_idempotent_and_rejects_file(tmp_path):
