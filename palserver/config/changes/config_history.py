@@ -129,7 +129,7 @@ class ConfigHistory:
         """
         old_configs = self._list_configs_to_compare(previous, current, wall_s)
         with_warnings = [old for old in old_configs if _list_harmful_effects(old, current, wall_s)]
-        self.unconfirmed = with_warnings[-MAX_UNCONFIRMED:]
+        self.unconfirmed = list(map(_without_holders, with_warnings[-MAX_UNCONFIRMED:]))
 
     def _record_cluster_departure(self, current: ConfigSummary, wall_s: float) -> None:
         """If this server has left its cluster, keep the addresses that clients may still use."""
@@ -186,6 +186,12 @@ def _without_reconfigure_reminders(snapshot: ConfigSnapshot) -> ConfigSnapshot:
     return snapshot._replace(until_s=0.0)
 
 
+def _without_holders(snapshot: ConfigSnapshot) -> ConfigSnapshot:
+    """Reduce a snapshot's checkouts to their features and versions."""
+    held = [FeatureCheckouts(held.feature, held.version) for held in snapshot.usage.held]
+    return snapshot._replace(usage=snapshot.usage._replace(held=held))
+
+
 def _is_equivalent(one: ConfigSummary, other: ConfigSummary, wall_s: float) -> bool:
     return not any(assess_change(one, other, ClientUsage(), PreviousServerGroups(), wall_s))
 
@@ -196,8 +202,7 @@ def _list_harmful_effects(old: ConfigSnapshot, current: ConfigSummary, wall_s: f
     Problems such as lost seats are always reported. Reminders to reconfigure clients expire,
     because the server cannot tell when that has been done.
     """
-    anonymized = [FeatureCheckouts(held.feature, held.version) for held in old.usage.held]
-    usage = old.usage._replace(held=anonymized)
+    usage = _without_holders(old).usage
     impact = assess_change(old.config, current, usage, PreviousServerGroups(), wall_s)
     texts = [
         f"`palserver reread` would reject these files. {problem}" for problem in impact.problems

@@ -107,6 +107,16 @@ def test_version_downgrade_warns_about_holders_recorded_at_shutdown(server):
     assert "would lose F" in server.start().warnings("files")[0]
 
 
+def test_unconfirmed_change_is_stored_without_its_holders(server):
+    server.start().checkout("a", user="holder1", version="2.0")
+    server.stop()
+    edit_license(server, " 2.0 ", " 1.0 ")
+    server.start()
+    assert b"holder1" not in (server.settings.state_dir / "served.json").read_bytes()
+    server.stop()
+    assert "would lose F" in server.start().warnings("files")[0]
+
+
 def test_removing_unused_feature_causes_no_startup_warning(server):
     server.start()
     edit_license(server, "INCREMENT F", "INCREMENT G")
