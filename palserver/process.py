@@ -190,6 +190,7 @@ class LicenseServer:
                     admin.previous_servers.watch(),
                     node.publish_health(),
                     admin.sync_server_keys(),
+                    admin.name_retention.run(),
                     _listen_on_new_addresses(node, web, sockets),
                 )
                 tasks = [group.create_task(job) for job in background_jobs]

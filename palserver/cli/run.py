@@ -33,6 +33,7 @@ SUMMARY = "run the license server until it is stopped"
 
 MIN_TTL_S = 0.1
 MAX_WARN_DAYS = 3650
+MAX_KEEP_NAMES_DAYS = 3650
 
 GC_THRESHOLD = 20_000
 """With Python's default of 700, the collector scans each batch of requests while it is in use."""
@@ -107,6 +108,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=days,
         help="warn this many days before a license or certificate expires (default "
         f"{DEFAULT_WARN_DAYS})",
+    )
+    add(
+        "--keep-names",
+        metavar="DAYS",
+        type=retention_days,
+        help="permanently delete events, log lines, user names, hosts and addresses that are older "
+        "than today and this many days before it (default: no age limit)",
     )
     add(
         "--node",
@@ -188,6 +196,14 @@ def days(text: str) -> int:
     """Parse ``--warn-days``."""
     if not text.isdecimal() or int(text) > MAX_WARN_DAYS:
         expected = f"an integer from 0 to {MAX_WARN_DAYS}"
+        raise argparse.ArgumentTypeError(f"must be {expected}, got {text!r}")
+    return int(text)
+
+
+def retention_days(text: str) -> int:
+    """Parse ``--keep-names``."""
+    if not text.isdecimal() or not 1 <= int(text) <= MAX_KEEP_NAMES_DAYS:
+        expected = f"a number of days from 1 to {MAX_KEEP_NAMES_DAYS}"
         raise argparse.ArgumentTypeError(f"must be {expected}, got {text!r}")
     return int(text)
 

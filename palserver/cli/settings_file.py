@@ -28,7 +28,7 @@ _FILE_FORMAT = FileFormatSpec(
 )
 _BOOLEANS = dict.fromkeys(["yes", "true", "on", "1"], True)
 _BOOLEANS |= dict.fromkeys(["no", "false", "off", "0"], False)
-_NEWER_KEYS = frozenset({"no-relay", "no-step-aside"})
+_NEWER_KEYS = frozenset({"no-relay", "no-step-aside", "keep-names"})
 """Older releases reject these in their section, and ignore them in other programs' sections."""
 
 _SYNTAX_ADVICE = "Write one setting per line, for example: ttl = 120"

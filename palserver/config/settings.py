@@ -28,6 +28,7 @@ RELOADABLE_SETTINGS = (
     "access_keys",
     "alias",
     "warn_days",
+    "keep_names",
     "no_relay",
     "no_step_aside",
 )
@@ -81,6 +82,7 @@ class Settings:
     trusted_proxy: tuple[str, ...] = ()
     alias: tuple[str, ...] = ()
     warn_days: int | None = None
+    keep_names: int | None = None
     node: str | None = None
     with_etcd: bool | None = None
     etcd_program: Path | None = None

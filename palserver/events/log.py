@@ -7,7 +7,7 @@ import logging
 import sqlite3
 import threading
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
@@ -91,6 +91,11 @@ class EventLog:
             events = []
             warnings = [f"Events from {server} are missing. {error.message}"]
         return {"events": [event | {"server": server} for event in events], "missing": warnings}
+
+    def call_exclusively(self, job: Callable[[], None]) -> None:
+        """Call ``job`` while new events stay in the buffer. Blocks."""
+        with self._write_lock:
+            job()
 
     def close(self) -> None:
         """Write the remaining events and close the database. Blocks."""

@@ -16,7 +16,7 @@ from palclient.errors import ConfigError, explain
 from palclient.licenses.options.names import is_like_address
 from palclient.licenses.options.reader import OptionsFile, make_matcher, read_options_file
 from palclient.text.pacing import paced
-from palserver.history.usage_counter import ALL_USERS, UsageRow
+from palserver.history.usage_counter import ALL_USERS, DELETED_USER, UsageRow
 from palserver.model.addresses import normalize_ip_address
 from palserver.model.timing import HOUR_S
 from palserver.state_dir.json_file import read_json, write_json
@@ -112,6 +112,8 @@ def _sort_into_groups(
 
     @cache
     def find_groups(member: str) -> list[str]:
+        if member == DELETED_USER:  # A wildcard must not add this usage to a real group.
+            return [DELETED_USER]
         # A member is a user name, or "ADDRESS HOST" in per-host rows.
         address, _, host = member.partition(" ")
         # Ignore a host name that looks like an IP address: the client could be spoofing one.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
@@ -11,6 +12,7 @@ from pathlib import Path
 
 from palclient.licenses.options.reader import OptionsFile
 from palserver import clock
+from palserver.background import run_in_background
 from palserver.history.denials import CountedEvent
 from palserver.history.file import HOSTS_FILE, HistoryDatabase
 from palserver.history.groups import has_host_groups, host_key, save_groups
@@ -58,6 +60,8 @@ class UsageRecorder:
         self._by_host = UsageCounter()
         self._persist_hosts = False
         self._is_write_postponed = False
+        self._is_paused = False
+        self._job_lock = threading.Lock()  # Held by a job of `run_exclusively`, even if canceled.
         self.limits: Mapping[str, int] = {}  # Licensed seats per feature.
         # Pending work, as generators that `flush` advances in small batches.
         self._jobs: deque[Iterator[None]] = deque()
@@ -80,8 +84,26 @@ class UsageRecorder:
 
     def close(self) -> None:
         """Submit the usage that a slow disk has held back, and close the files."""
-        self._submit_rows()
-        self._file_writer.submit(self._close_files)
+        with self._job_lock:
+            self._submit_rows()
+            self._file_writer.submit(self._close_files)
+
+    async def run_exclusively(self, job: Callable[[], None]) -> None:
+        """Call ``job`` in a thread, and keep new usage in memory until it has finished.
+
+        A write would not wait for the job's lock on the file, but fail.
+        """
+
+        def run_job() -> None:
+            with self._job_lock:
+                job()
+
+        self._is_paused = True
+        try:
+            await self._file_writer.catch_up(SYNC_TIMEOUT_S)
+            await run_in_background(run_job)
+        finally:
+            self._is_paused = False
 
     def _close_files(self) -> None:
         with self.suppress_errors:
@@ -154,7 +176,8 @@ class UsageRecorder:
 
     def _write(self) -> None:
         # While the disk is behind, the counters keep adding to one row per day, feature and user.
-        self._is_write_postponed = self._file_writer.is_behind
+        is_file_in_use = self._is_paused or self._job_lock.locked()
+        self._is_write_postponed = self._file_writer.is_behind or is_file_in_use
         if not self._is_write_postponed:
             self._submit_rows()
 

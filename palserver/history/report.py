@@ -5,8 +5,9 @@ from __future__ import annotations
 import csv
 import io
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import chain
 from operator import attrgetter
 from pathlib import Path
 from typing import Any
@@ -16,7 +17,7 @@ from palclient.text.excerpt import escape_unprintable
 from palclient.text.pacing import paced
 from palserver.history.file import HOSTS_FILE, read_rows
 from palserver.history.groups import check_host_coverage, has_host_groups, summarize_by_group
-from palserver.history.usage_counter import ALL_USERS, UsageRow
+from palserver.history.usage_counter import ALL_USERS, DELETED_USER, UsageRow
 from palserver.model.limits import MAX_TEXT_LENGTH
 from palserver.model.timing import HOUR_S
 
@@ -96,14 +97,25 @@ def build_report(
             warnings.append("Per-user usage is incomplete because a server runs an older release.")
         peer_rows = [row for row in peer_rows if row.day <= until]
     rows = read_rows(state_dir, since, until) + peer_rows
-    if options is None:
-        return summarize(rows, warnings)
     host_rows: list[UsageRow] = []
     if has_host_groups(options):
         host_rows = read_rows(state_dir, since, until, HOSTS_FILE)
         host_rows += map(UsageRow._make, paced(peer_history.get("host_rows", ())))
         warnings += check_host_coverage(rows, host_rows)
-    return replace(summarize(rows, warnings), groups=summarize_by_group(options, rows, host_rows))
+    warnings += _check_deleted_names(chain(rows, host_rows))
+    report = summarize(rows, warnings)
+    if options is None:
+        return report
+    return replace(report, groups=summarize_by_group(options, rows, host_rows))
+
+
+def _check_deleted_names(rows: Iterable[UsageRow]) -> Iterator[str]:
+    """Yield a warning if usage has lost its names, even if ``keep-names`` is no longer set."""
+    if last_day := max((row.day for row in paced(rows) if row.user == DELETED_USER), default=""):
+        yield (
+            f"keep-names has deleted the names up to {last_day}. That usage is listed under"
+            f" {DELETED_USER}."
+        )
 
 
 def _aggregate(rows: Iterable[UsageRow], *group_by: str) -> list[ReportRow]:

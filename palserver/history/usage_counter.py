@@ -10,6 +10,9 @@ from typing import NamedTuple
 ALL_USERS = ""
 """The user name on a feature's total row. The protocol does not allow empty names."""
 
+DELETED_USER = "(deleted)"
+"""Replaces the users and hosts of usage that is older than ``keep-names``."""
+
 
 class UsageRow(NamedTuple):
     """One day's usage of a feature, by one user or by `ALL_USERS`.

@@ -40,7 +40,9 @@ from palserver.node.monitors.change_warnings import ConfigChangeMonitor
 from palserver.node.monitors.config_files import ConfigFileMonitor
 from palserver.node.monitors.previous_servers import PreviousServerMonitor
 from palserver.node.monitors.reread_warnings import CheckoutDenialPredictor
+from palserver.node.name_retention import NameRetentionTask
 from palserver.node.node import LicenseServerNode
+from palserver.retention.policy import describe_retention
 from palserver.state_dir.directory import check_state_dir_writable
 from palserver.state_dir.password import (
     PasswordHash,
@@ -75,6 +77,7 @@ class AdminCommandHandler:
         self.previous_servers = PreviousServerMonitor(node, server_history)
         self.change_warnings = ConfigChangeMonitor(node)
         self._denial_predictor = CheckoutDenialPredictor(node)
+        self.name_retention = NameRetentionTask(node)
         self._publish_warnings()
         self._reread_lock = asyncio.Lock()
         self._password_lock = asyncio.Lock()
@@ -319,6 +322,7 @@ class AdminCommandHandler:
         if self.change_warnings.refresh(self.file_monitor.active_config):
             self._denial_predictor.schedule_full_recheck()
         self._denial_predictor.refresh(self.file_monitor.active_config.signers)
+        self.name_retention.publish_alerts()
 
     async def remove(
         self, *, feature: str, user: str, host: str | None, force: bool
@@ -434,7 +438,10 @@ def build_config_report(
         "licenses": files.license_paths,
         "options": files.options and files.options.path,
         "features": {name: count_seats(valid_spans(lines, wall_s)) for name, lines in pools},
-        "summary": [f"{name}: {describe_seats(lines, wall_s)}" for name, lines in pools],
+        "summary": [
+            *(f"{name}: {describe_seats(lines, wall_s)}" for name, lines in pools),
+            *describe_retention(files.settings, wall_s),
+        ],
         "changes": impact.changes,
         "after_restart": dict(needs_restart or {}),
         "problems": impact.problems,

@@ -11,6 +11,7 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import asdict, replace
+from datetime import date
 from functools import partial
 from itertools import count
 from typing import Any
@@ -45,6 +46,7 @@ from palserver.node.adaptive_ttl import AdaptiveLeaseTtl
 from palserver.node.admission import AdmissionControl
 from palserver.node.configuration import build_node_config, build_request_guard, with_clock_state
 from palserver.node.master import MasterRequestProcessor, ResponseFuture
+from palserver.retention.policy import describe_retention
 from palserver.state_dir.clock_file import read_saved_clock, write_saved_clock
 from palserver.state_dir.debug_log import DebugLog
 from palserver.store.base import MasterTerm, SeatStore, StoreError
@@ -156,6 +158,8 @@ class LicenseServerNode:
         for feature, lines in files.lines.items():
             log.info("%s: %s", feature, describe_seats(lines, self.license_time_s()))
         log.info("Options file: %s", files.options.path if files.options else "none")
+        for line in describe_retention(self.settings, self.license_time_s()):
+            log.info("%s", line)
         self._log_alerts()
 
     def license_time_s(self) -> float:
@@ -487,7 +491,22 @@ class LicenseServerNode:
     def _log_events(self, events: Sequence[UsageEvent]) -> None:
         if events:
             self.events.record(events)
-            self.debug_log.write([line for event in events for line in event.lines])
+            lines = [line for event in events for line in event.lines]
+            # The journal would keep a copy of standard error, from which no name is deleted.
+            self.debug_log.write(lines, file_only=bool(self.settings.keep_names))
+
+    # --- keep-names -------------------------------------------------------------------------------
+
+    def list_retention_mismatches(self) -> list[str]:
+        """Return a warning for each peer that has another ``keep-names``. Triad only."""
+        return []
+
+    def list_retention_obstacles(self) -> list[str]:
+        """Return the other reasons why this server must not delete names now. Triad only."""
+        return []
+
+    async def anonymize_backups(self, first_day: date) -> None:
+        """Remove the names before ``first_day`` from etcd. Raises EtcdError. Triad only."""
 
     # --- periodic work ----------------------------------------------------------------------------
 

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 import sys
+import threading
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -25,12 +27,16 @@ MAX_FILE_BYTES = 10 * 1024 * 1024
 BACKUP_COUNT = 9
 MAX_LINE_LENGTH = 2_000
 
+TIMESTAMP_LINE = re.compile(r"\d\d:\d\d:\d\d \(\S*\) TIMESTAMP (\d\d?)/(\d\d?)/(\d{4})\r?\n")
+"""Matches a whole line, so that a user's name cannot imitate it."""
+
 
 class DebugLog(RotatingFileHandler):
     """Writes ``debug.log`` and rotates it. A failed write never stops the server.
 
     Attributes:
         file_writer: Performs the file operations. The server's other logs share it.
+        rotation_lock: Hold this to keep the files from being renamed when the log gets too large.
     """
 
     def __init__(self, state_dir: Path, vendor: str, *, use_thread: bool = False) -> None:
@@ -39,6 +45,7 @@ class DebugLog(RotatingFileHandler):
         self._vendor = vendor
         self.file_writer = ThreadedFileWriter() if use_thread else FileWriter()
         self._stderr = StderrWriter(sys.stderr, files_can_block=use_thread)
+        self.rotation_lock = threading.Lock()
         self._dropped_lines = 0
         self._last_timestamp_hour: tuple[int, ...] = ()
         self._suppress_errors = ErrorSuppressor("the log")
@@ -73,13 +80,23 @@ class DebugLog(RotatingFileHandler):
             lines = hide_secrets(self.format(record)).split("\n")
             self.write([level + escape_unprintable(line, limit=MAX_LINE_LENGTH) for line in lines])
 
-    def write(self, lines: Iterable[str]) -> None:
-        """Write already escaped lines as one block. An hourly TIMESTAMP line gives the date."""
+    def write(self, lines: Iterable[str], *, file_only: bool = False) -> None:
+        """Write already escaped lines as one block. An hourly TIMESTAMP line gives the date.
+
+        With ``file_only``, standard error only gets that line, which its later ones need.
+        """
         with self._suppress_errors:
             text = self._add_timestamps(lines)
             with self._suppress_errors:  # Write to stderr even if the file fails.
                 self._submit(text)
-            self._stderr.write(text)
+            if not file_only:
+                self._stderr.write(text)
+            elif timestamp := TIMESTAMP_LINE.match(text):
+                self._stderr.write(timestamp[0])
+
+    def rotate_now(self) -> None:
+        """Start a new log file, whatever the current one's size. A failure is ignored."""
+        self.file_writer.submit(self._try_rotation)
 
     def reopen(self) -> None:
         """Start a new log file if the current one was moved or deleted, as by logrotate."""
@@ -126,13 +143,21 @@ class DebugLog(RotatingFileHandler):
             # There is no stream after a rotation that failed.
             stream = self.stream = self.stream or self._open()
             stream.write(text)
-            if os.fstat(stream.fileno()).st_size >= self.maxBytes:
-                self._rotate()
+            is_full = os.fstat(stream.fileno()).st_size >= self.maxBytes
+            if is_full and self.rotation_lock.acquire(blocking=False):
+                try:
+                    # Windows cannot rename a file that a viewer has open, and each attempt deletes
+                    # the oldest log. So a failure is only retried after MAX_FILE_BYTES more.
+                    self.maxBytes += MAX_FILE_BYTES
+                    self._rotate()
+                finally:
+                    self.rotation_lock.release()
+
+    def _try_rotation(self) -> None:
+        with suppress(OSError):
+            self._rotate()
 
     def _rotate(self) -> None:
-        # Windows cannot rename a file that a viewer has open, and each attempt deletes the oldest
-        # log. Raise the limit first, so that a failure is retried only after MAX_FILE_BYTES more.
-        self.maxBytes += MAX_FILE_BYTES
         self.doRollover()
         self.maxBytes = MAX_FILE_BYTES
         self._last_timestamp_hour = ()

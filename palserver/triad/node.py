@@ -7,6 +7,7 @@ import logging
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from datetime import date
 
 from palclient.errors import ConfigError
 from palclient.licenses.overlapping_orders import find_signers
@@ -34,11 +35,13 @@ from palserver.triad.election.readiness import LocalEtcdMemberMonitor, find_loca
 from palserver.triad.election.roster import PublishedServerInfo
 from palserver.triad.etcd.gateway import cancel_and_wait
 from palserver.triad.health_exchange import publish_local_health, read_peer_health
+from palserver.triad.history.anonymizer import anonymize_backups
 from palserver.triad.history.collector import HistoryCollector
 from palserver.triad.monitoring.alerts import describe_missing_server
 from palserver.triad.prefix import EtcdPrefixResolver
 from palserver.triad.relay.executor import RelayExecutor
 from palserver.triad.relay.forwarder import RequestForwarder
+from palserver.triad.replication.lineage import META_KEY
 from palserver.triad.replication.migration import migrate_to_triad, open_local_copy
 from palserver.triad.store import EtcdStore
 from palserver.wire.codec import Headers
@@ -180,6 +183,7 @@ class TriadNode(LicenseServerNode):
             served_digests=complete_digests,
             history=self.history.user_history.id,  # Lets usage reports detect a lost database.
             can_relay=not files.settings.no_relay,
+            keep_names=files.settings.keep_names or 0,
             signing_license=files.signer.license_digest if files.signer else "",
             publisher_keys=sorted(publisher_keys),
         )
@@ -296,6 +300,34 @@ class TriadNode(LicenseServerNode):
                 await cancel_and_wait(task)
         if not store_task.cancelled():
             store_task.result()
+
+    def list_retention_mismatches(self) -> list[str]:
+        """Return a warning for each peer that has another ``keep-names``."""
+        days = self.store.local.keep_names
+        return [
+            f"keep-names is {days or 'not set'} here, but {peer.keep_names or 'not set'} on"
+            f" {peer.name}, so no names are deleted. Give all three servers the same value, which"
+            " needs palserver 0.16.0 or later, and run `palserver reread`."
+            for peer in self.store.cluster.peers
+            if peer.keep_names != days
+        ]
+
+    def list_retention_obstacles(self) -> list[str]:
+        """Return the other reasons why this server must not delete names now."""
+        if self.store.cluster.has_foreign_table:
+            return ["keep-names deletes no names while etcd holds another triad's data."]
+        if not self.store.cluster.peers:
+            return ["keep-names deletes no names until a second server of this triad is running."]
+        return []
+
+    async def anonymize_backups(self, first_day: date) -> None:
+        """Remove the names before ``first_day`` from every backup in etcd. Raises EtcdError."""
+        etcd = self.store.etcd
+        await etcd.read(etcd.key_range(META_KEY))  # Fails far sooner than the large reads below.
+        # A pending upload would otherwise add old names afterward.
+        for backup in self._history_backups:
+            await backup.sync()
+        await anonymize_backups(etcd, first_day)
 
     def health_by_server(self) -> dict[str, ServerHealth]:
         """Return the health and warnings of this server and its running peers, by name."""

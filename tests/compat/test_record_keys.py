@@ -75,6 +75,7 @@ OBJECT_KEYS = {
         "server name servers alphabetical primary_is_master digests served_digests history"
         " is_ready has_vote brings awaits stranded_clients stranded_term stepped_aside_term"
         " earliest_return_s can_relay signing_license publisher_keys relayed_count relayed_stranded"
+        " keep_names"
     ),
     messages.BatchHeader: "token seq revision",
     messages.RelayedRequest: (
@@ -197,7 +198,7 @@ PRIVATE_KEYS = set()
 INI_KEYS = (
     "license state-dir options listen ttl server-key access-keys tls-cert tls-key allow-plain"
     " max-connections trusted-proxy alias warn-days node with-etcd etcd-program etcd-port etcd"
-    " etcd-prefix etcd-ca etcd-cert etcd-key etcd-login no-relay no-step-aside"
+    " etcd-prefix etcd-ca etcd-cert etcd-key etcd-login no-relay no-step-aside keep-names"
 )
 
 

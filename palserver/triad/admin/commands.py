@@ -22,6 +22,7 @@ from palserver.history.file import RETENTION
 from palserver.history.usage_counter import local_day
 from palserver.model.matched_text import UNKNOWN_COMMAND
 from palserver.node.admin_commands import AdminCommandHandler
+from palserver.retention.policy import describe_retention
 from palserver.state_dir.admin_channel import unwrap_response
 from palserver.triad.admin.command_channel import PEER_POLL_INTERVAL_S, PeerCommandChannel
 from palserver.triad.admin.key_rotation import (
@@ -255,6 +256,8 @@ class TriadCommandHandler(AdminCommandHandler):
             responses = await self._run_on_peers("reread", {"force": bool(arguments.get("force"))})
         finally:
             self._active_rereads -= 1
+        # This server has applied the value, so a failure on a peer must not hide it.
+        retention_notice = describe_retention(node.settings, node.license_time_s())
         if errors := [
             f"{name}: {response['error']}"
             for name, response in responses.items()
@@ -264,10 +267,11 @@ class TriadCommandHandler(AdminCommandHandler):
                 "That server is still using its previous files. Correct the new files and retry."
                 " If the loss of seats is intended, add --force."
             )
-            raise ConfigError("\n".join(errors), advice=advice)
+            raise ConfigError("\n".join([*errors, *retention_notice]), advice=advice)
         await self._wait_for_peer_digests(responses)
         if self._managed_etcd:
             await wait_for_etcd_restart(node, self._managed_etcd)
+        self.name_retention.publish_alerts()
         warnings = [text for text in local_result["warnings"] if text not in stale_alerts]
         warnings += [alert.text for alert in node.alerts()]
         for name, response in responses.items():
@@ -283,7 +287,9 @@ class TriadCommandHandler(AdminCommandHandler):
             ]
             log.warning("%s", " ".join(failures))
             raise PalError(
-                "\n".join([*failures, *(f"Warning: {text}" for text in warnings)]),
+                "\n".join(
+                    [*failures, *retention_notice, *(f"Warning: {text}" for text in warnings)]
+                ),
                 advice="This server has reloaded its files. A stopped server loads them when it"
                 " starts. Running servers are contacted through etcd, so check it with"
                 " `palclient doctor` and retry.",
@@ -292,13 +298,15 @@ class TriadCommandHandler(AdminCommandHandler):
 
     async def _wait_for_peer_digests(self, responses: Mapping[str, Mapping[str, Any]]) -> None:
         """Wait briefly for the peers' new digests to reach etcd, to avoid a mismatch warning."""
-        expected = {response["result"]["digests"] for response in responses.values() if response}
+        results = [response["result"] for response in responses.values() if response]
+        expected = {(result["digests"], result.get("keep_names", 0)) for result in results}
 
         def has_settled() -> bool:
             cluster = self._node.store.cluster
             # The responses omit the digest of the signing license, which can change on its own.
             has_mismatch = any(map(cluster.has_signing_mismatch, cluster.peers))
-            return expected == {peer.digests for peer in cluster.peers} and not has_mismatch
+            published = {(peer.digests, peer.keep_names) for peer in cluster.peers}
+            return expected == published and not has_mismatch
 
         with suppress(TimeoutError):
             async with asyncio.timeout(DIGEST_SYNC_TIMEOUT_S):
@@ -325,8 +333,9 @@ class TriadCommandHandler(AdminCommandHandler):
         """Run a forwarded command locally, adding the data the sender needs to merge results."""
         result = dict(await super().execute(command, arguments))
         if command == "reread":
-            # The sender waits until these configuration hashes appear in etcd.
+            # The sender waits until these values appear in etcd.
             result["digests"] = self._node.store.local.digests
+            result["keep_names"] = self._node.store.local.keep_names
         elif command == "events":
             # The time of the oldest event lets the sender detect gaps in the audit log.
             state_dir = self._node.settings.state_dir

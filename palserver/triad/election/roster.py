@@ -53,6 +53,7 @@ class PublishedServerInfo:
         publisher_keys: The keys that signed that license.
         relayed_count: On the master, how many machines are being relayed to it.
         relayed_stranded: On the master, the relayed machines that count as stranded.
+        keep_names: Its ``keep-names`` in days. 0 if unset, as in releases up to 0.15.0.
     """
 
     server: str
@@ -76,6 +77,7 @@ class PublishedServerInfo:
     publisher_keys: list[str] = field(default_factory=list)
     relayed_count: int = 0
     relayed_stranded: list[str] = field(default_factory=list)
+    keep_names: int = 0
 
     @property
     def has_lost_write(self) -> bool:

@@ -17,7 +17,7 @@ import json
 import sqlite3
 import zlib
 from collections import defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
@@ -113,7 +113,7 @@ class HistoryBackup:
         if self._path.name != HISTORY_FILE and not self._path.exists():
             return 0
         etcd = self._etcd
-        root = _key_prefix(self._path)
+        root = key_prefix(self._path)
         if self._path.name == HOSTS_FILE and not self._file.id:
             # This file is created by its first write, possibly long after startup.
             self._file.create()
@@ -125,7 +125,7 @@ class HistoryBackup:
         backup_prefix = f"{root}{history_id}/"
         written_bytes = 0
         prefixes = [f"{backup_prefix}{day}/" for day in weights] if since else [root]
-        keys = {key for prefix in prefixes for key in await _list_keys(etcd, prefix)}
+        keys = {key for prefix in prefixes for key in await list_keys(etcd, prefix)}
         keys_by_day = defaultdict(list)
         for key in sorted(keys):
             keys_by_day[key.split("/")[2]].append(key)
@@ -171,7 +171,7 @@ class HistoryBackup:
                 raise sqlite3.DatabaseError("the history was replaced")
             rows = db.execute("SELECT * FROM days WHERE day = ?", [day])
             parts = iter(lambda: rows.fetchmany(ROWS_PER_PART), [])
-            return [zlib.compress(json.dumps(part).encode()) for part in paced(parts)]
+            return list(map(encode_part, paced(parts)))
 
 
 async def list_backups(etcd: EtcdClient, file: Path) -> dict[str, str]:
@@ -180,7 +180,7 @@ async def list_backups(etcd: EtcdClient, file: Path) -> dict[str, str]:
     Maps each history ID to its server's name, or to "" if the backup is incomplete. ``file`` is not
     opened; its name selects the kind of history, such as per-user or per-host.
     """
-    keys = await _list_keys(etcd, _key_prefix(file))
+    keys = await list_keys(etcd, key_prefix(file))
     # Keys have the form KIND/HISTORY_ID/..., and the server's name is written last.
     server_names: dict[str, str] = {}
     for key in keys:
@@ -202,7 +202,7 @@ async def read_backup(
     ``since`` and ``until`` are inclusive ISO dates, or empty for no limit.
     """
     days = defaultdict(list)
-    async for _, page in etcd.read_pages(f"{_key_prefix(file)}{history_id}/", sizes=[50]):
+    async for _, page in etcd.read_pages(f"{key_prefix(file)}{history_id}/", sizes=[50]):
         for key, entry in page.items():
             day = key.split("/")[2]  # Keys have the form KIND/HISTORY_ID/DAY/...
             if day != SERVER_KEY and since <= day <= (until or day):
@@ -219,7 +219,7 @@ def _decode_backup(days: Iterable[list[bytes]]) -> list[UsageRow]:
     # A year can have millions of rows, so they stay plain lists, in the order of `UsageRow`.
     users: dict[tuple[str, str], list[Any]] = {}
     for parts in days:
-        for key, row in paced(_decode_day(parts).items()):
+        for key, row in paced(decode_day(parts).items()):
             day, _, user, peak, _, seat_s, checkouts, denials, no_seat, queued = row
             if user == ALL_USERS:
                 totals.append(row)
@@ -237,7 +237,12 @@ def _decode_backup(days: Iterable[list[bytes]]) -> list[UsageRow]:
     return list(map(UsageRow._make, paced([*totals, *users.values()])))
 
 
-def _decode_day(parts: Iterable[bytes]) -> dict[tuple[str, str], list[Any]]:
+def encode_part(rows: Sequence[Sequence[object]]) -> bytes:
+    """Compress usage rows into the value of one key."""
+    return zlib.compress(json.dumps(rows).encode())
+
+
+def decode_day(parts: Iterable[bytes]) -> dict[tuple[str, str], list[Any]]:
     """Decode the compressed chunks of one day's usage history into rows by feature and user.
 
     They may contain several versions of a row. Counters only increase, so the maximum of each field
@@ -252,11 +257,13 @@ def _decode_day(parts: Iterable[bytes]) -> dict[tuple[str, str], list[Any]]:
     return rows
 
 
-def _key_prefix(file: Path) -> str:
+def key_prefix(file: Path) -> str:
+    """Return the prefix of all servers' backups of a history file with this name."""
     return f"{file.stem}/"
 
 
-async def _list_keys(etcd: EtcdClient, prefix: str) -> list[str]:
+async def list_keys(etcd: EtcdClient, prefix: str) -> list[str]:
+    """Return the keys under ``prefix``, without reading their values. Raises EtcdError."""
     return [key async for _, page in etcd.read_pages(prefix, keys_only=True) for key in page]
 
 

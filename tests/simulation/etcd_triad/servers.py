@@ -25,7 +25,7 @@ from tests.simulation.etcd_triad.loop import SimulatedEventLoop
 HOST = "127.0.0.1"
 PORTS = {"primary": 27001, "secondary": 27002, "tertiary": 27003}
 NO_LOCK = SimpleNamespace(acquire=lambda *_: None)
-NO_LOG = SimpleNamespace(file_writer=FileWriter(), write=lambda _: None, reopen=lambda: None)
+NO_LOG = SimpleNamespace(file_writer=FileWriter(), write=lambda *_, **__: None, reopen=lambda: None)
 
 _server_files_cache = {}
 """By settings and license text. Loading the files takes longer than starting a server."""

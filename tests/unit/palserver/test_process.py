@@ -6,13 +6,15 @@ import socket
 import sys
 import uuid
 from contextlib import closing
+from dataclasses import replace
+from datetime import timedelta
 from unittest.mock import AsyncMock, MagicMock, Mock
 
 import httpx
 import pytest
 
 from palclient import ConfigError
-from palserver import process
+from palserver import clock, process
 from palserver.config.changes.config_history import ConfigHistory
 from palserver.config.etcd_mode import ETCD_MODE_FILE
 from palserver.config.files.loader import load_files
@@ -28,7 +30,9 @@ from palserver.config.split_brain.server_history import (
 from palserver.config.split_brain.startup_gate import ServerStatus
 from palserver.events.log import EventLog
 from palserver.history.file import read_rows
+from palserver.history.usage_counter import local_day
 from palserver.model.requests import Checkout, ClientCall
+from palserver.node import name_retention
 from palserver.node.admin_commands import AdminCommandHandler
 from palserver.node.node import LicenseServerNode
 from palserver.process import _new_loop
@@ -37,6 +41,7 @@ from palserver.state_dir.directory import lock_state_dir
 from palserver.triad.replication.lineage import SeatTableLineage, SeatTableMetadata, WriteId
 from palserver.triad.replication.local_copy import LocalSeatTableCopy
 from palserver.web.listener import WebServer
+from tests.support.old_names import files_naming, store_day
 from tests.support.processes.children import WAIT_TIMEOUT_S
 from tests.support.systems import needs_posix
 
@@ -368,3 +373,18 @@ def test_former_triad_server_starts_above_seen_and_copied_terms(server, seen_ter
     write_server_history(server.state_dir, history)
     write_triad_copy(server.state_dir, copied_term)
     assert server.run(server.read_term) > 7
+    assert server.run(read_term) > 3
+
+
+def test_running_server_deletes_old_names(server, monkeypatch):
+    monkeypatch.setattr(name_retention, "GRACE_PERIOD_S", 0)
+    server.settings = replace(server.settings, keep_names=1)
+    server.state_dir.mkdir(mode=0o700)
+    store_day(server.state_dir, local_day(clock.wall_s()) - timedelta(days=2), "olduser")
+
+    async def wait_for_pass():
+        while "Deleted the names" not in server.read_log():  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+
+    server.run(wait_for_pass)
+    assert not files_naming(server.state_dir, "olduser")

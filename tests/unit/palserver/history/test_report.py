@@ -15,6 +15,7 @@ from palserver.history.report import (
     format_text,
     summarize,
 )
+from palserver.history.usage_counter import DELETED_USER
 from tests.support.usage_rows import make_usage, store_usage
 
 
@@ -102,6 +103,22 @@ def test_group_report_includes_peers_and_warns_about_unrecorded_hosts(
 
     assert select(report.groups, "group", "hours") == [("lab", hours)]
     assert len(report.missing) == warning_count
+
+
+@pytest.mark.parametrize("options", [b"GROUP all *", b"HOST_GROUP all *"])
+def test_deleted_names_are_their_own_group_and_cause_warning(tmp_path, options):
+    rows = [make_usage(DELETED_USER, day=day, hours=1) for day in (1, 2)]
+    store_usage(tmp_path, *rows, make_usage("ann", day=3, hours=1))
+    store_usage(tmp_path, *rows, make_usage("10.0.0.1 pc1", day=3, hours=1), name=HOSTS_FILE)
+    peers = {"rows": [], "missing": []}
+
+    report = build_report(tmp_path, peers, "", "", read_options_file(options))
+
+    assert select(report.groups, "group", "hours") == [("(deleted)", 2), ("all", 1)]
+    (warning,) = report.missing
+    assert "keep-names has deleted the names up to 2030-03-02" in warning
+    assert build_report(tmp_path, peers, "", "").missing == [warning]
+    assert not build_report(tmp_path, peers, "2030-03-03", "").missing
 
 
 def test_text_report_without_usage_has_no_tables():
