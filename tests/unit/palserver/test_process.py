@@ -373,7 +373,6 @@ def test_former_triad_server_starts_above_seen_and_copied_terms(server, seen_ter
     write_server_history(server.state_dir, history)
     write_triad_copy(server.state_dir, copied_term)
     assert server.run(server.read_term) > 7
-    assert server.run(read_term) > 3
 
 
 def test_running_server_deletes_old_names(server, monkeypatch):
