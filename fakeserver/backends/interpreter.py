@@ -51,5 +51,5 @@ def require_packages() -> None:
 
 
 def build_node_environment() -> Mapping[str, str]:
-    """Return the environment for a node subprocess or the fork server."""
+    """Return the environment for a node subprocess, the fork server or the reaper."""
     return {**os.environ, NODE_PROCESS_VARIABLE: str(os.getpid())}

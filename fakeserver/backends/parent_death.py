@@ -18,6 +18,8 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import TypeVar
 
+from fakeserver.backends.interpreter import build_node_environment, find_interpreter
+
 T = TypeVar("T")
 
 REAPER_PROGRAM = """
@@ -104,11 +106,21 @@ def _run_into_future(future: Future[T], start: Callable[[], T]) -> None:
 
 
 class OrphanReaper:
-    """Kills the registered processes when this one exits, on platforms that do not do so."""
+    """Kills the registered processes when this one exits, on platforms that do not do so.
+
+    If an application named ``python`` embeds Python, the reaper is a copy of that application,
+    which may exit early or keep running. Neither may hide the error with which the nodes then fail.
+    """
 
     def __init__(self) -> None:
-        command = [sys.executable, "-I", "-S", "-c", REAPER_PROGRAM]
-        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True)
+        self._process = subprocess.Popen(
+            [find_interpreter(), "-I", "-S", "-c", REAPER_PROGRAM],
+            bufsize=0,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            env=build_node_environment(),
+            start_new_session=True,
+        )
 
     def add(self, pid: int) -> None:
         """Register a process."""
@@ -122,9 +134,13 @@ class OrphanReaper:
         """Kill the registered processes, and wait for the reaper to exit."""
         assert self._process.stdin is not None
         self._process.stdin.close()
-        self._process.wait(timeout=EXIT_TIMEOUT_S)
+        try:
+            self._process.wait(timeout=EXIT_TIMEOUT_S)
+        except subprocess.TimeoutExpired:
+            self._process.kill()
+            self._process.wait()
 
     def _write(self, number: int) -> None:
         assert self._process.stdin is not None
-        self._process.stdin.write(b"%d\n" % number)
-        self._process.stdin.flush()
+        with suppress(BrokenPipeError):
+            self._process.stdin.write(b"%d\n" % number)

@@ -19,7 +19,7 @@ pytestmark = [
     pytest.mark.skipif(sys.platform == "win32", reason="POSIX only: the stub is a script of sh"),
 ]
 
-MAX_STARTS = 8
+MAX_STARTS = 9
 
 STUB_SCRIPT = f"""#!/bin/sh
 # Ignores its arguments and runs itself, like an embedding program.
@@ -32,6 +32,8 @@ PROGRAM = """
 import sys
 sys.executable = sys.argv[1]
 from fakeserver import FakeTriad, FakeTriadError
+from fakeserver.backends import launcher
+launcher.NEEDS_REAPER = True  # as on macOS
 try:
     with FakeTriad(features={"X": 1}):
         print("a triad")
@@ -117,8 +119,10 @@ def test_application_named_python_does_not_start_itself_endlessly(tmp_path: Path
         [executable], capture_output=True, text=True, check=False, timeout=50, cwd=Path.cwd()
     )
     assert result.returncode == 0
-    assert "a triad" not in result.stdout  # Printed only if the triad starts.
-    assert 1 <= count_starts(log) <= 1 + 2 * 3  # itself, and for each role a fork server and a node
+    assert "did not start" in result.stdout
+    assert "started as a node process" not in result.stdout  # Printed by the copies.
+    # Itself, the reaper, and for each role a fork server and a node.
+    assert 1 <= count_starts(log) <= 2 + 2 * 3
 
 
 @pytest.mark.long(each_python=True)

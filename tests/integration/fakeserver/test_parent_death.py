@@ -8,10 +8,12 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 import pytest
 
+from fakeserver.backends import parent_death
+from fakeserver.backends.interpreter import NODE_PROCESS_VARIABLE
 from fakeserver.backends.parent_death import OrphanReaper, SpawnerThread
 from fakeserver.runtime.parent_link import watch_commands
 
@@ -48,6 +50,26 @@ def test_closing_reaper_kills_only_processes_still_registered() -> None:
         assert frozen.wait(WAIT_TIMEOUT_S) == -signal.SIGKILL
         assert running.wait(WAIT_TIMEOUT_S) == -signal.SIGKILL
         assert removed.poll() is None
+
+
+def test_reaper_is_marked_as_node_process_and_may_exit_early(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The program imitates a copy of an embedding application, which FakeTriad then refuses."""
+    program = f"import os; os._exit(7 * ({NODE_PROCESS_VARIABLE!r} in os.environ))"
+    monkeypatch.setattr(parent_death, "REAPER_PROGRAM", program)
+    with closing(OrphanReaper()) as reaper:
+        assert reaper._process.wait(WAIT_TIMEOUT_S) == 7
+        reaper.remove(os.getpid())
+
+
+def test_closing_kills_reaper_that_keeps_running(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The program imitates a copy of an embedding application that shows its window."""
+    monkeypatch.setattr(parent_death, "REAPER_PROGRAM", "import time; time.sleep(30)")
+    monkeypatch.setattr(parent_death, "EXIT_TIMEOUT_S", 0.01)
+    reaper = OrphanReaper()
+    reaper.close()
+    assert reaper._process.returncode == -signal.SIGKILL
 
 
 def test_watch_commands_delivers_complete_lines_and_stops_at_eof() -> None:
