@@ -39,6 +39,7 @@ def test_refresh_gets_extended_expiry_from_released_server(tmp_path, commit):
         assert server.pool("G")["in_use"] == 1
 
 
+@pytest.mark.slow  # needs etcd
 def test_refresh_gets_extended_expiry_after_failover(tmp_path):
     with versioned_triad(tmp_path, CURRENT_SOURCE) as triad:
         triad.start()
