@@ -386,6 +386,7 @@ def test_seat_lost_during_command_startup_terminates_command(
     popen = subprocess.Popen
 
     def popen_then_stop(arguments: list[str], **options) -> subprocess.Popen[bytes]:
+        monkeypatch.setattr(subprocess, "Popen", popen)  # On macOS, stop() runs ps.
         processes.append(popen(arguments, **options))
         command.stop()
         return processes[0]

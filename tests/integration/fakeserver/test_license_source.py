@@ -20,6 +20,7 @@ from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import new_key
 from palclient.licenses.file.text_signing import sign_license
 from tests.support.fake_requests import CHECKOUT_BODY, request_node
+from tests.support.ports import free_ports
 from tests.support.processes.children import (
     FAST_HEARTBEAT_S,
     SLOW_HEARTBEAT_S,
@@ -224,15 +225,10 @@ def test_node_with_invalid_license_exits_with_file_line_and_reason(
     old: str, new: str, message: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert old in LICENSE
-    file = write_license(tmp_path, LICENSE.replace(old, new, 1))
-    arguments = [
-        "--license",
-        str(file),
-        "--node",
-        "secondary",
-        "--state-dir",
-        str(tmp_path / "state"),
-    ]
+    text = LICENSE.replace(old, new, 1).replace("27000 ", f"{free_ports(1)[0]} ", 1)
+    file = write_license(tmp_path, text)
+    # The primary listens on 127.0.0.1, which is the only loopback address of macOS.
+    arguments = ["--license", str(file), "--node", "primary", "--state-dir", str(tmp_path / "a")]
 
     assert main(arguments) == 2
     assert f"{file}, {message}" in capsys.readouterr().err

@@ -21,6 +21,7 @@ from tests.support.probing import WAIT_TIMEOUT_S, wait_for
 from tests.support.processes.children import FAST_HEARTBEAT_S, SLOW_HEARTBEAT_S, PythonProcess
 from tests.support.processes.scripts import quote_path
 from tests.support.processes.windows_events import request_shutdown
+from tests.support.systems import needs_posix
 
 pytestmark = pytest.mark.real
 
@@ -291,10 +292,8 @@ def test_palclient_triad_invalid_option_is_usage_error(
     assert message in err
 
 
-@pytest.mark.skipif(
-    shutil.which("curl") is None or shutil.which("sh") is None,
-    reason="POSIX only: sh, with curl",
-)
+@needs_posix("the shell of the page")
+@pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
 @pytest.mark.long
 def test_documented_curl_failover_keeps_seat(tmp_path: Path) -> None:
     """Run every command of docs/howto/failover-with-curl.md in order."""

@@ -3,6 +3,7 @@
 import os
 import re
 import shutil
+import sys
 from contextlib import ExitStack
 
 import pytest
@@ -113,7 +114,8 @@ def assert_ini_file_is_found_in_app_config_dir(guide_runner):
 
     Both ``palclient status`` and the application need it to reach the server.
     """
-    app_config_dir = guide_runner.directory / "home" / ".config" / "Sketch"
+    config_dir = "Library/Application Support" if sys.platform == "darwin" else ".config"
+    app_config_dir = guide_runner.directory / "home" / config_dir / "Sketch"
     app_config_dir.mkdir(parents=True)
     shutil.move(guide_runner.directory / "Sketch.ini", app_config_dir)
     assert "master" in guide_runner.run("palclient status --app Sketch --ini-name Sketch.ini")

@@ -295,6 +295,12 @@ def sends_close_delimited_body(connection: StubConnection) -> None:
 @contextmanager
 def blackholed_port(host: str = "127.0.0.1", port: int = 0) -> Iterator[int]:
     """Yield a port where connecting times out: Linux drops SYNs while the accept queue is full."""
+    if sys.platform == "darwin":
+        # macOS treats a backlog of 0 as the maximum, but ignores SYNs to a port that is only bound.
+        with socket.socket() as bound:
+            bound.bind((host, port))
+            yield bound.getsockname()[1]
+        return
     with socket.create_server((host, port), backlog=0) as listener:
         address = listener.getsockname()
         queued_sockets = []

@@ -109,6 +109,7 @@ def test_macos_uses_uuid_getnode_unless_address_is_random(
 ) -> None:
     """If ``uuid.getnode`` finds no address, it returns a random one with the multicast bit set."""
     monkeypatch.setattr(sys, "platform", "darwin")
+    monkeypatch.setattr(machine, "read_adapters", dict)  # a Mac would list its own
     monkeypatch.setattr(uuid, "getnode", lambda: address)
     assert [adapter.hostid for adapter in machine_ids()] == ["0A0027000001"] * expected_count
 

@@ -1,7 +1,6 @@
 """The commands and flags that set up etcd for a triad. No etcd is started."""
 
 import re
-import shutil
 import subprocess
 import uuid
 from configparser import ConfigParser
@@ -15,6 +14,7 @@ from palserver.triad.configuration import etcd_lease_ttl_s, min_safe_ttl_s
 from tests.support.etcd.cluster import free_port
 from tests.support.processes.children import ROOT
 from tests.support.processes.servers import run_palserver
+from tests.support.systems import needs_posix
 
 
 def make_license_flag(directory, *hosts):
@@ -92,7 +92,7 @@ def test_etcd_election_timeout_scales_with_license_heartbeat_interval(
     )
 
 
-@pytest.mark.skipif(not shutil.which("sh"), reason="needs a shell")
+@needs_posix("the shell of the page")
 def test_documented_systemd_override_always_restarts_etcd(tmp_path):
     """Debian's unit has Restart=on-abnormal, which does not restart etcd after an error exit."""
     guide = (ROOT / "docs/howto/external-etcd.md").read_text("utf-8")
