@@ -123,7 +123,7 @@ test-unit: $(READY)
 # Extracts each release's source from the git history. With ALL_RELEASES=1, this target and
 # test-triad run live triads with every release, instead of only the oldest and the latest.
 test-compat: $(READY) etcd
-	$(BIN)/python -m pytest -n 2 --dist loadscope tests/compat
+	REQUIRE_ETCD=1 $(BIN)/python -m pytest -n 2 --dist loadscope tests/compat
 
 etcd:
 	@sh tools/install_etcd.sh "$$PWD/build/etcd"

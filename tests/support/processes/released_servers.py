@@ -85,9 +85,9 @@ class ReleasedServerProcess(TriadServer):
 
 
 def require_etcd():
-    """Skip the test if etcd is not installed, or fail in CI."""
+    """Skip the test if etcd is not installed, or fail if REQUIRE_ETCD is set."""
     if not ETCD:
-        skip_or_fail = pytest.fail if os.environ.get("CI") else pytest.skip
+        skip_or_fail = pytest.fail if os.environ.get("REQUIRE_ETCD") else pytest.skip
         skip_or_fail("needs etcd: make test-compat")
 
 
