@@ -51,12 +51,28 @@ def chown_private_files(user: str, paths: Iterable[Path]) -> Iterator[Path]:
         # Ignore failures here. The service reports unreadable files when it starts.
         with suppress(OSError):
             info = path.lstat()
-            is_private = not info.st_mode & (stat.S_IRGRP | stat.S_IROTH)
             is_regular_file = stat.S_ISREG(info.st_mode) and info.st_nlink == 1
-            if is_regular_file and is_private and info.st_uid == 0:
+            if is_regular_file and _is_root_only(user, path, info):
                 if sys.platform != "win32":
                     os.lchown(path, uid, -1)
                 yield path
+
+
+def _is_root_only(user: str, path: Path, info: os.stat_result) -> bool:
+    """Return whether root owns a file, and shares it with neither ``user`` nor another group."""
+    if info.st_uid != 0 or info.st_mode & stat.S_IROTH:
+        return False
+    if not info.st_mode & stat.S_IRGRP:
+        return True
+    # Under umask 027, root's own group can read a new file. An ACL shows the same mode.
+    return info.st_gid == 0 and not _has_acl(path) and _is_access_denied(user, "-r", path)
+
+
+def _has_acl(path: Path) -> bool:
+    if sys.platform == "linux":
+        with suppress(OSError):  # Not every file system has extended attributes.
+            return "system.posix_acl_access" in os.listxattr(path)
+    return False
 
 
 def find_unreadable(name: str, paths: Iterable[Path]) -> Path | None:

@@ -17,6 +17,7 @@ class StubLinuxHost:
         euid: The user ID of this process.
         uids: The user ID of each account.
         owners: The user ID of each path that does not belong to root.
+        groups: The group ID of each path that does not belong to root's group.
         denied: The ``(account, "-r" or "-w", path)`` combinations that are not permitted.
         commands: The command lines that were run.
         failures: Each entry makes one command that contains this word fail.
@@ -26,6 +27,7 @@ class StubLinuxHost:
         self.euid = 0
         self.uids = {"root": 0, "pal": 900}
         self.owners = {}
+        self.groups = {}
         self.denied = set()
         self.commands = []
         self.failures = []
@@ -51,9 +53,10 @@ class StubLinuxHost:
         return SimpleNamespace(pw_uid=self.uids[name], pw_gid=self.uids[name])
 
     def lstat(self, path):
-        """Return a file's real status, but with its simulated owner."""
+        """Return a file's real status, but with its simulated owner and group."""
         status = os.lstat(path)
-        return os.stat_result((*status[:4], self.owners.get(path, 0), *status[5:]))
+        ids = self.owners.get(path, 0), self.groups.get(path, 0)
+        return os.stat_result((*status[:4], *ids, *status[6:]))
 
     def lchown(self, path, uid, gid):
         """Replace `os.lchown`."""

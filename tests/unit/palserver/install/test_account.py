@@ -7,7 +7,7 @@ import pytest
 
 from palclient import PalError
 from palserver.install import account
-from tests.support.systems import needs_posix
+from tests.support.systems import needs_linux, needs_posix
 
 pytestmark = [needs_posix("accounts"), pytest.mark.usefixtures("linux_host")]
 
@@ -84,3 +84,23 @@ def test_writability_of_new_directory_depends_on_closest_parent(linux_host, tmp_
 def test_special_file_keeps_its_owner(tmp_path):
     os.mkfifo(path := tmp_path / "pipe", 0o600)
     assert list(account.chown_private_files("pal", [path])) == []
+
+
+@pytest.mark.parametrize(
+    "group, is_readable, attributes, is_given",
+    [
+        (0, False, [], True),
+        (0, True, [], False),
+        (4, False, [], False),
+        pytest.param(0, False, ["system.posix_acl_access"], False, marks=needs_linux("ACLs")),
+    ],
+)
+def test_file_from_umask_027_is_given_to_account_unless_shared(
+    linux_host, key_file, monkeypatch, *, group, is_readable, attributes, is_given
+):
+    key_file.chmod(0o640)
+    linux_host.groups[key_file] = group
+    monkeypatch.setattr(os, "listxattr", lambda _: attributes, raising=False)
+    if not is_readable:
+        linux_host.denied.add(("pal", "-r", key_file))
+    assert list(account.chown_private_files("pal", [key_file])) == [key_file] * is_given
