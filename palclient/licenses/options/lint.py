@@ -55,7 +55,11 @@ def check_name(
         message = f"{excerpt} will not match Windows clients, which omit the account's domain."
         account = name.rpartition("\\")[2].partition("@")[0]
         example = f", as in {format_excerpt(account)}" if account.strip("*") else ""
-        log.warning(token, message, f"Write the account name without the domain{example}.")
+        advice = (
+            "Linux clients in a domain can send the full name, so list both forms: keep this one,"
+            f" and add the account name without the domain{example}."
+        )
+        log.warning(token, message, advice)
 
 
 def can_never_match(kind: str, name: str) -> bool:

@@ -71,3 +71,5 @@ def test_user_name_with_domain_gets_warning(lint, rules):
     output = lint({"main.lic": make_license("a"), "a.opt": rules + "\n"})
     assert output.count("will not match Windows clients") == 1
     assert "as in kit." in output
+    # Replacing the name would let an excluded Linux user in.
+    assert "Linux clients in a domain can send the full name, so list both forms" in output
