@@ -21,7 +21,7 @@ from fakeserver.runtime.node_runtime import NodeLifecycleManager
 from fakeserver.runtime.signals import on_termination
 from fakeserver.runtime.state_lines import InvalidStateError
 from fakeserver.runtime.storage import open_storage
-from palclient.errors import LicenseFileError
+from palclient.errors import ConfigError
 
 
 def _kill_process() -> None:
@@ -46,7 +46,7 @@ async def run(
     disk = open_storage(settings)
     try:
         runtime = NodeLifecycleManager(settings, disk)
-    except (InvalidStateError, LicenseFileError) as error:
+    except (InvalidStateError, ConfigError) as error:
         disk.close()
         listener.close()
         return NodeExitStatus(reason=str(error), exit_code=EXIT_REJECTED)

@@ -75,7 +75,9 @@ def _hash_id(text: str) -> str:
     Hashing keeps the machine's UUID private, since other software uses it too. Do not change the
     formula, or existing licenses would no longer match their computers.
     """
-    digits = bytearray(hmac.digest(text.encode(errors="replace"), b"palclient computer", "sha256"))
+    # FIPS mode refuses short keys. HMAC pads a key to 64 bytes anyway, so the digest is the same.
+    key = text.encode(errors="replace").ljust(64, b"\0")
+    digits = bytearray(hmac.digest(key, b"palclient computer", "sha256"))
     # Set the multicast bit. No adapter can have such an address, so none can spoof this ID.
     digits[0] |= 1
     return digits[:6].hex().upper()

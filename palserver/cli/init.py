@@ -12,7 +12,7 @@ from pathlib import Path
 
 from palclient.directories import is_frozen
 from palclient.errors import ConfigError, explain
-from palclient.licenses.file.signing import new_key, read_key, write_key
+from palclient.licenses.file.signing import new_key, read_key, require_cryptography, write_key
 from palclient.licenses.machine import machine_ids
 from palclient.licenses.request import Server, check_single_machine_hostid
 from palclient.platforms.files import describe_exposed_key
@@ -49,6 +49,7 @@ def execute(arguments: argparse.Namespace) -> None:
     # Without the server extra, fail as ``run`` does, rather than blame the key file.
     import cryptography  # noqa: F401
 
+    require_cryptography()  # Likewise if FIPS mode refuses Ed25519.
     directory = arguments.folder
     hostid = _find_hostid()
     name = socket.gethostname() if arguments.name is None else arguments.name

@@ -218,7 +218,11 @@ class ConsoleApp:
             response = self._render_login(request, 429, text)
             response.headers["retry-after"] = str(wait_s)
             return response
-        if not await self._verify_password(request, password):
+        try:
+            is_valid = await self._verify_password(request, password)
+        except PalError as error:  # For example, FIPS mode refuses scrypt.
+            return self._render_login(request, 409, str(error))
+        if not is_valid:
             return self._render_login(request, 401, "The password is wrong.")
         self._throttle.reset(address)
         response = self._redirect_after_login(request)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import re
 import secrets
 import unicodedata
 from collections.abc import Mapping
@@ -41,11 +42,14 @@ class PasswordHash:
     hash: str = ""
 
     def matches(self, text: str) -> bool:
-        """Return whether ``text`` is the password. Blocks, but releases the GIL."""
+        """Return whether ``text`` is the password. Blocks without the GIL. Raises ConfigError."""
         return bool(self.hash) and hmac.compare_digest(self._compute_hash(text), self.hash)
 
     def with_new_password(self, text: str | None, now_s: float) -> PasswordHash:
-        """Return a hash of ``text`` with a higher serial. None clears the password. Blocks."""
+        """Return a hash of ``text`` with a higher serial. None clears the password.
+
+        Blocks. Raises ConfigError.
+        """
         new = PasswordHash(
             serial=max(self.serial + 1, round(now_s * 1000)), salt=secrets.token_hex(16)
         )
@@ -56,7 +60,21 @@ class PasswordHash:
         content = unicodedata.normalize("NFKC", text).strip().encode()
         salt = bytes.fromhex(self.salt)
         cost = {"n": self.n, "r": self.r, "p": self.p, "maxmem": MAX_SCRYPT_MEMORY_BYTES}
-        return hashlib.scrypt(content, salt=salt, dklen=32, **cost).hex()
+        try:
+            return hashlib.scrypt(content, salt=salt, dklen=32, **cost).hex()
+        except ValueError as error:
+            raise _explain_scrypt_failure(error) from error
+
+
+def _explain_scrypt_failure(error: ValueError) -> ConfigError:
+    message = f"Cannot hash the password with scrypt: {str(error).rstrip('.')}."
+    if not re.search("unsupported|fips", str(error), re.IGNORECASE):
+        return ConfigError(message)
+    return ConfigError(
+        message,
+        advice="FIPS mode does not allow scrypt. Use the standalone server bundle, which has its"
+        " own OpenSSL, or manage the server with `palserver` commands instead of the console.",
+    )
 
 
 def decode_password(data: Mapping[str, Any]) -> PasswordHash:

@@ -72,7 +72,7 @@ def _make_signing_key(private: Ed25519PrivateKey) -> SigningKey:
 
 
 def require_cryptography() -> None:
-    """Raise ``ConfigError`` if the ``cryptography`` package is missing or cannot be loaded."""
+    """Raise ``ConfigError`` if the ``cryptography`` package is unusable or refuses Ed25519."""
     try:
         import cryptography  # noqa: F401
 
@@ -90,6 +90,14 @@ def _explain_load_failure(error: BaseException) -> ConfigError:
     if isinstance(error, ModuleNotFoundError) and error.name == "cryptography":
         message = f"{requirement}, which is not installed."
         return ConfigError(message, advice="Run: pip install cryptography")
+    # A system's package detects FIPS mode. PyPI's blames the length of the valid sample key.
+    if type(error).__name__ == "UnsupportedAlgorithm" or "32 bytes long" in str(error):
+        return ConfigError(
+            "License signatures require Ed25519, which OpenSSL refuses on this computer, probably"
+            " because of FIPS mode.",
+            advice="Use the cryptography package from PyPI, which has its own OpenSSL. If"
+            " OPENSSL_CONF names a FIPS configuration, unset it for this program.",
+        )
     message = f"{requirement}, which cannot be loaded: {str(error).rstrip('.')}."
     python = f"Python {sys.version_info.major}.{sys.version_info.minor}"
     advice = f"Reinstall cryptography and its dependencies for {python} on this platform."
@@ -231,9 +239,12 @@ def verify(public_key: str, signature: str, text: bytes) -> bool:
         ConfigError: The ``signing`` extra is not installed.
     """
     try:
-        return _is_signed_by(bytes.fromhex(public_key), bytes.fromhex(signature), text)
+        key_bytes = bytes.fromhex(public_key)
+        signature_bytes = bytes.fromhex(signature)
     except ValueError:
         return False
+    # ConfigError is a ValueError too, and must not pass for an invalid signature.
+    return _is_signed_by(key_bytes, signature_bytes, text)
 
 
 _match_sign = re.compile("ed25519:([0-9a-f]{64}):([0-9a-f]{128})").fullmatch

@@ -15,6 +15,7 @@ from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.signing import (
     build_signed_payload,
     parse_sign_value,
+    require_cryptography,
 )
 
 # FLEXnet's error numbers.
@@ -86,7 +87,7 @@ def find_tampered_lines(license_file: LicenseFile) -> list[FeatureLine | Package
     """Return the FEATURE and PACKAGE lines whose signature is invalid or missing.
 
     Verification is skipped if no line has a signature in palclient's format, or if the optional
-    dependency ``palclient[signing]`` is not installed.
+    dependency ``palclient[signing]`` is not installed. Raises ConfigError if it is unusable.
     """
     lines: list[FeatureLine | PackageLine] = [*license_file.features, *license_file.packages]
     if not any(parse_sign_value(line.sign or "") for line in lines):
@@ -106,6 +107,7 @@ def _is_valid_signature(sign_value: str, payload: bytes) -> bool:
     from cryptography.exceptions import InvalidSignature
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
+    require_cryptography()  # If FIPS mode refuses Ed25519, every signature would seem invalid.
     parts = parse_sign_value(sign_value)
     if parts is None:
         return False

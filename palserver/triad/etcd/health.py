@@ -7,7 +7,7 @@ import logging
 import math
 import re
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 
 from palserver import clock
@@ -111,7 +111,14 @@ class EtcdHealthMonitor:
     def _connectivity_advice(self) -> str:
         return connectivity_advice(self._etcd.urls, is_managed=self.is_managed)
 
-    def _unreachable_advice(self, errors: Iterable[str]) -> str:
+    def _unreachable_advice(self, errors: Collection[str]) -> str:
+        # Refusing to start would be worse, because this machine's etcd member can still vote.
+        if self.is_managed and any("HANDSHAKE_FAILURE" in error for error in errors):
+            return (
+                "FIPS mode or a crypto policy on this machine may forbid Ed25519, which etcd's"
+                " default certificates use. Run `palserver etcd-certificates`, install its files"
+                " on all three servers, and restart them."
+            )
         if not any(_AVAILABILITY_ERROR.search(error) for error in errors):
             return "Check the etcd addresses and certificates."
         if self.is_managed:

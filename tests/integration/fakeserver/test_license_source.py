@@ -20,6 +20,7 @@ from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import new_key
 from palclient.licenses.file.text_signing import sign_license
 from tests.support.fake_requests import CHECKOUT_BODY, request_node
+from tests.support.fips import refuse_ed25519
 from tests.support.ports import free_ports
 from tests.support.processes.children import (
     FAST_HEARTBEAT_S,
@@ -232,6 +233,14 @@ def test_node_with_invalid_license_exits_with_file_line_and_reason(
 
     assert main(arguments) == 2
     assert f"{file}, {message}" in capsys.readouterr().err
+
+
+def test_node_with_signed_license_exits_with_reason_in_fips_mode(tmp_path, monkeypatch):
+    file = write_license(tmp_path, LICENSE)
+    refuse_ed25519(monkeypatch)
+    with pytest.raises(FakeTriadError, match="FIPS mode") as raised:
+        FakeTriad(license_file=file, in_process=True).__enter__()
+    assert "bug" not in str(raised.value)
 
 
 def test_unlicensed_host_id_prevents_start_of_node_and_triad(

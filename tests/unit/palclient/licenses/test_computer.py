@@ -1,5 +1,6 @@
 """How ``computer_id`` is derived, and which host IDs match this computer."""
 
+import hmac
 import json
 import socket
 from uuid import UUID
@@ -201,3 +202,13 @@ def test_firmware_uuid_and_machine_id_are_readable_on_windows():
 
     assert UUID(find_uuid(read_smbios_tables()))
     assert is_unique_uuid(machine.read_machine_id())
+
+
+def test_computer_id_is_unchanged_if_fips_mode_refuses_short_keys(simulate_computer, monkeypatch):
+    def strict_digest(key, *arguments, digest=hmac.digest):
+        if len(key) < 14:
+            raise ValueError("[Provider routines] invalid key length")
+        return digest(key, *arguments)
+
+    monkeypatch.setattr(hmac, "digest", strict_digest)
+    assert simulate_computer(name="studio-7") == "0335BCCC43A4"

@@ -9,6 +9,7 @@ import pytest
 
 from palclient.licenses.machine import EthernetHostId
 from palserver.cli import init
+from tests.support.fips import refuse_ed25519
 from tests.support.simulated.configured_server import settings_from_flags, write_settings
 from tests.support.systems import needs_posix
 
@@ -93,3 +94,12 @@ def test_service_account_can_read_settings_despite_strict_umask(run_cli):
 def test_error_names_invalid_flag_or_unwritable_file(run_cli, port, message):
     Path("request.json").mkdir()
     assert message in run_cli("init", ".", "--name=lic1", "--port", port).err
+
+
+def test_init_in_fips_mode_does_not_advise_replacing_key(run_cli, tmp_path, monkeypatch):
+    run_cli("init", tmp_path, "--name", "lic1")
+    refuse_ed25519(monkeypatch)
+    exit_code, _, stderr = run_cli("init", tmp_path, "--name", "lic1")
+    assert exit_code == 2
+    assert "PyPI" in stderr
+    assert "new key" not in stderr

@@ -11,6 +11,7 @@ from palserver.config.settings import SettingsOrigin
 from palserver.console.app import MAX_FORM_BYTES, SECURITY_HEADERS, ConsoleApp, is_console_request
 from palserver.console.login import ATTEMPTS_BEFORE_LOCKOUT
 from palserver.state_dir.password import PASSWORD_FILE
+from tests.support.fips import refuse_scrypt
 from tests.support.processes.console import hidden_fields
 
 
@@ -158,3 +159,12 @@ def test_login_attempts_are_audited_with_address_and_result(admin, make_browser)
     assert failure.startswith("192.0.2.7")
     assert "wrong" in failure
     assert "wrong" not in success
+
+
+def test_login_in_fips_mode_shows_cause(make_browser, monkeypatch):
+    refuse_scrypt(monkeypatch)
+    browser = make_browser()
+    response = browser.log_in()
+    assert response.status == 409
+    assert "FIPS mode" in response.body
+    assert not browser.is_logged_in

@@ -13,6 +13,7 @@ from palserver.state_dir.password import (
     read_password_or_default,
     write_password,
 )
+from tests.support.fips import refuse_scrypt
 
 
 def test_serial_increases_even_if_clock_is_set_back():
@@ -61,3 +62,15 @@ def test_invalid_file_is_reported_but_can_be_replaced(tmp_path, fields):
 def test_failed_write_raises_config_error(tmp_path):
     with pytest.raises(ConfigError, match=PASSWORD_FILE):
         write_password(tmp_path / "missing", PasswordHash())
+
+
+def test_refused_scrypt_is_blamed_on_fips_mode(monkeypatch):
+    refuse_scrypt(monkeypatch)
+    with pytest.raises(ConfigError, match=r"(?s)scrypt.*unsupported.*FIPS mode.*bundle"):
+        PasswordHash().with_new_password("long enough", now_s=1.0)
+
+
+def test_invalid_scrypt_cost_is_not_blamed_on_fips_mode():
+    with pytest.raises(ConfigError, match="power of 2") as raised:
+        PasswordHash(n=3, hash="00").matches("long enough")
+    assert "FIPS" not in str(raised.value)

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from palclient.errors import ConfigError
@@ -71,6 +72,7 @@ def test_outdated_cryptography_verifies_but_does_not_sign(monkeypatch: pytest.Mo
     [
         ModuleNotFoundError("No module named '_cffi_backend'", name="_cffi_backend"),
         ImportError("DLL load failed while importing _rust"),
+        ValueError("bad marshal data"),
         RuntimeError("The legacy provider failed to load"),
         type("PanicException", (BaseException,), {})("Python API call failed"),
     ],
@@ -109,3 +111,17 @@ def test_lint_runs_with_standard_library_only(license_dat: Path) -> None:
     process = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
     assert process.returncode == 0
     assert process.stdout == "no errors, no warnings.\n"
+
+
+@pytest.mark.parametrize(
+    "cause",
+    [
+        UnsupportedAlgorithm("ed25519 is not supported by this version of OpenSSL."),
+        ValueError("An Ed25519 public key is 32 bytes long"),
+    ],
+)
+def test_refused_ed25519_is_blamed_on_fips_mode(cause, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(signing, "_load_public_key", Mock(side_effect=cause))
+    with pytest.raises(ConfigError, match=r"Ed25519.*FIPS mode") as raised:
+        verify("58" + "66" * 31, "00" * 64, b"text")
+    assert "PyPI" in raised.value.advice

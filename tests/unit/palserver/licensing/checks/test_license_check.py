@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from palclient.errors import ConfigError
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import SignatureStatus, check_signature, new_key
@@ -19,6 +20,7 @@ from palserver.licensing.checks.license_check import (
     find_tampered_lines,
 )
 from palserver.licensing.rules.pool_lines import build_pool_lines, find_unserved_lines
+from tests.support.fips import refuse_ed25519
 
 UNSIGNED_LICENSE = """SERVER lic1 0A0027000001 27000 PRIMARY_IS_MASTER
 SERVER lic2 0A0027000002 27000
@@ -214,3 +216,10 @@ def test_common_vendor_daemon_serves_other_vendors_lines() -> None:
     assert "GAS" not in build_pool_lines(
         parse_license(UNSIGNED_LICENSE.replace("VENDOR", "#") + other_vendor_line)
     )
+
+
+def test_license_is_not_called_altered_in_fips_mode(monkeypatch: pytest.MonkeyPatch) -> None:
+    license_file = parse_license(SIGNED_LICENSE)
+    refuse_ed25519(monkeypatch)
+    with pytest.raises(ConfigError, match="FIPS mode"):
+        find_tampered_lines(license_file)

@@ -347,3 +347,13 @@ def test_etcd_is_assumed_external_so_peer_port_is_not_derived():
     health = EtcdHealthMonitor(make_stubbed_client(["https://lic1:4000"]))
     health.last_error = str(NO_LEADER)
     assert "port 4000 " in health.outage_cause
+
+
+@pytest.mark.parametrize("is_managed", [True, False])
+def test_handshake_failure_of_managed_etcd_suggests_certificate_files(is_managed):
+    """A crypto policy without Ed25519 leaves no common signature algorithm."""
+    error = EtcdError("[SSL: SSLV3_ALERT_HANDSHAKE_FAILURE] ssl/tls alert handshake failure")
+    health = run_health_check(error, error, CONNECT_FAILED, last_error=str(error))
+    health.is_managed = is_managed
+    for term in "FIPS", "Ed25519", "etcd-certificates":
+        assert (term in health.outage_cause) == is_managed
