@@ -60,7 +60,7 @@ NOT_COMMITTED = problem_response(
 )
 READ_ONLY = problem_response(
     "overloaded",
-    f"The license server {CANNOT_STORE} right now. See its log for details.",
+    f"The license server {CANNOT_STORE} right now. Try again later, or see its log for details.",
     retry_after_s=1.0,
 )
 STALLED = replace(READ_ONLY, body={**READ_ONLY.body, "may_have_acted": True})
