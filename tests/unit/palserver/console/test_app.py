@@ -129,6 +129,13 @@ def test_plain_http_allows_login_and_session_only_from_local_machine(make_browse
     assert "localhost:27000" in remote.get_text("/console/login")
 
 
+def test_login_page_sends_visitor_of_container_to_tls(make_browser):
+    """The engine forwards a connection to ``localhost`` from its gateway, so it is not local."""
+    text = make_browser("172.18.0.1", "http").get_text("/console/login")
+    assert "A server in a container always needs TLS." in text
+    assert "If the server is not in a container, you can instead open http://localhost:" in text
+
+
 def test_session_cookie_is_protected_and_specific_to_port(make_browser):
     hosts = "localhost", "192.0.2.9", "localhost:27001"
     cookies = [make_browser(Host=host).log_in().headers["set-cookie"] for host in hosts]
