@@ -31,7 +31,7 @@ Specialized tests; each target installs the tools that it needs
                         if it is installed (Debian: apt install slurm-wlm munge)
   test-bundle           the server bundle for Linux
   test-systemd          that bundle in a Debian VM, including a reboot (root; 10 min)
-  test-container        that bundle in podman, and the Prometheus alerts (Debian, root; 7 min)
+  test-container        that bundle in podman and Docker, and the alerts (Debian, root; 15 min)
   test-shares           the cifs client and Samba in a guest (Debian 12, root; 3 min)
 
 Windows tests; all but the last two run under Wine
@@ -185,14 +185,25 @@ test-systemd: $(READY) bundle
 	TEST_BUNDLE=1 GUEST="$$PWD/build/guest" $(BIN)/python -m pytest -s tests/system/packaging/bundle/test_systemd.py
 
 # Debian's etcd needs a recent glibc, so the zip only has to run on the image's Debian 12.
-# podman only runs in network namespaces without a default route. Option: CASES=triad
+# The engines only run in network namespaces without a default route, and never pull an image.
+# Option: CASES='docker and triad'
 test-container: $(READY) etcd host-tools
 	@test "$$(id -u)" = 0 || { echo 'Run this target as root on Debian 12.' >&2; exit 1; }
 	@PYTHON="$(abspath $(BIN))/python" sh tools/install_containers.sh "$$PWD/build/container"
 	@$(MAKE) --no-print-directory bundle GLIBC=2.36 \
 	    ETCD="$$(PATH="$$PATH:$$PWD/build/etcd/bin"; command -v etcd)"
+	@$(MAKE) -s --no-print-directory $(OLD_SITE)/dist
 	CONTAINER_TOOLS="$$PWD/build/container" $(BIN)/python -m pytest -k '$(CASES)' $(DELETE_PASSED) \
 	    tests/system/container
+
+# The guide and the zip of release 0.15.0, with which a test sets up the site that it upgrades.
+OLD_SITE := build/container/0.15.0
+
+$(OLD_SITE)/dist:
+	mkdir -p $(OLD_SITE)
+	git archive -o $(OLD_SITE).tar dcf14548
+	tar -xf $(OLD_SITE).tar -C $(OLD_SITE)
+	cd $(OLD_SITE) && "$(abspath $(BUNDLE))/bin/python" -m tools.bundle
 
 PYZ ?= palclient-redirect.pyz
 

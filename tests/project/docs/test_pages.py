@@ -68,7 +68,7 @@ BLOCK_RUNNERS = {
     ("docs/howto/windows-deployment.md", "powershell"): "tests/project/docs/test_windows_page.py",
     ("docs/howto/run-a-triad.md", "sh"): "tests/system/hosts/test_triad_guides.py",
     ("docs/howto/external-etcd.md", "sh"): "tests/system/hosts/test_triad_guides.py",
-    ("docs/howto/run-in-a-container.md", "sh"): "tests/system/container/podman_host.py",
+    ("docs/howto/run-in-a-container.md", "sh"): "tests/system/container/container_host.py",
     ("docs/howto/ship-an-application.md", "sh"): "tests/support/processes/guides.py",
     ("docs/howto/ship-an-application.md", "py"): "tests/support/processes/guides.py",
     ("docs/howto/build-an-installer.md", "sh"): "tests/system/packaging/test_installers.py",

@@ -1,9 +1,11 @@
 """The steps of the container guide that several tests share, and the publisher's part in them."""
 
+import json
 from contextlib import suppress
 
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from tests.support.processes.children import wait_until
+from tests.system.container.container_host import GUIDE
 
 START_TIMEOUT_S = 90
 
@@ -17,16 +19,26 @@ def request_license(host, *, is_triad=False):
     host.follow("Request a license", 1)
 
 
-def install_license(*hosts):
-    """Issue five seats of SKETCH for the hosts' requests, start them, and return the public key."""
-    key = PublisherKey.generate()
+def issue_seats(key, hosts, *, seats=5):
+    """Return a license with seats of SKETCH for the hosts' requests."""
     servers = [Server.from_request(host.work_dir / "request.json") for host in hosts]
-    features = [Feature("SKETCH", seats=5, borrow_hours=24)]
-    text = issue_license(key, vendor="acme", servers=servers, features=features)
+    features = [Feature("SKETCH", seats=seats, borrow_hours=24)]
+    return issue_license(key, vendor="acme", servers=servers, features=features)
+
+
+def install_license(*hosts, guide=GUIDE):
+    """Issue a license for the hosts, start them, and return the publisher's key."""
+    key = PublisherKey.generate()
+    text = issue_seats(key, hosts)
     for host in hosts:
         (host.work_dir / "license.dat").write_text(text)
-        host.follow("Start the server")
-    return key.public
+        host.follow("Start the server", guide=guide)
+    return key
+
+
+def inspect_container(host):
+    """Return the engine's description of the server's container."""
+    return json.loads(host.run("podman container inspect palserver"))[0]
 
 
 def read_health(host):

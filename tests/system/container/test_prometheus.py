@@ -9,7 +9,7 @@ import yaml
 
 from tests.support.processes.children import wait_until
 from tests.support.processes.servers import ProtocolClient
-from tests.system.container.podman_host import TOOLS
+from tests.system.container.container_host import TOOLS
 from tests.system.container.steps import install_license, request_license, wait_for_master
 from tools.markdown import ROOT, blocks
 
@@ -61,6 +61,7 @@ def test_alert_rules_pass_their_unit_tests():
     )
 
 
+@pytest.mark.parametrize("engine", ["podman"])
 def test_full_disk_pages_until_space_is_freed(boot, tmp_path):
     host = boot("lic1")
     host.run(f"mkdir -p '{host.volumes_dir}'; mount -t tmpfs -o size=8m tmpfs '{host.volumes_dir}'")
