@@ -6,6 +6,7 @@ Messages never include an access key or a proxy URL, because all users can read 
 from __future__ import annotations
 
 import re
+from base64 import b64decode
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from ssl import PROTOCOL_TLS_CLIENT, SSLContext
@@ -27,7 +28,7 @@ from palclient.installer.decision import make_digest
 from palclient.installer.source_file import GivenValue, read_source_file
 from palclient.secrecy import MIN_SECRET_LENGTH
 from palclient.text.excerpt import format_excerpt
-from palclient.text.pem import SIZE_LIMIT_BYTES, load_ca_file, normalize_pem
+from palclient.text.pem import SIZE_LIMIT_BYTES, is_der, load_ca_file, normalize_pem, read_pem
 from palclient.text.source import FileFormatSpec, read_source
 from palclient.values import Value, field
 
@@ -37,6 +38,7 @@ _USAGE = "The arguments are: TARGET.ini [SOURCE.ini] [SERVERNAME= TLS= CAFILE= P
 _CONTROL_CHARACTER = r"[\x00-\x08\n-\x1f\x7f-\x9f\u2028\u2029]"
 _JOINED_SECRET = rf"(?i)({PROXY.key}|{ACCESS_KEY.key})\s*="
 _URL_WITH_PASSWORD = r"://[^:@]*:.*@"  # noqa: S105 - a pattern
+_PEM_CERTIFICATE = rb"(?m)^-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----$([^-]*)"
 _CA_FORMAT = FileFormatSpec(
     content="CA certificate", limit_bytes=SIZE_LIMIT_BYTES, error=ConfigError, save_as=""
 )
@@ -180,15 +182,31 @@ def normalize_value(key: str, value: GivenValue) -> str:
 
 def contains_certificates(ca_file: Path, other: Path) -> bool:
     """Return whether a client can load a CA file, and it has every certificate of the other."""
-    context = SSLContext(PROTOCOL_TLS_CLIENT)
     try:
-        load_ca_file(str(ca_file), context.load_verify_locations)
+        certificates = _list_certificates(ca_file)
     except ConfigError:
         return False
-    count = context.cert_store_stats()["x509"]
-    # The store ignores duplicates, in whichever format they come.
-    load_ca_file(str(other), context.load_verify_locations)
-    return context.cert_store_stats()["x509"] == count
+    return _list_certificates(other) <= certificates
+
+
+def _list_certificates(path: Path) -> set[bytes]:
+    """Return the certificates that a client loads from a CA file, as DER. Raises ConfigError.
+
+    An SSL context cannot list or count them if truststore is injected, as by pip-system-certs.
+    """
+    load_ca_file(str(path), SSLContext(PROTOCOL_TLS_CLIENT).load_verify_locations)
+    content = read_pem(str(path), "CA certificate file")
+    blocks = [content] if is_der(content) else map(b64decode, re.findall(_PEM_CERTIFICATE, content))
+    certificates = set()
+    for block in blocks:
+        # DER certificates can be concatenated, and trust settings follow a "trusted certificate".
+        rest = block
+        while is_der(rest):
+            header_size = 2 + (rest[1] & 0x7F)
+            size = header_size + int.from_bytes(rest[2:header_size])
+            certificates.add(rest[:size])
+            rest = rest[size:]
+    return certificates
 
 
 def _read_certificate(path: Path) -> bytes:

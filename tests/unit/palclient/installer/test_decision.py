@@ -5,6 +5,7 @@ import random
 import ssl
 
 import pytest
+import truststore
 
 from palclient import plan_redirect, undo_redirect
 from palclient.installer.decision import TargetState, decide, format_record, parse_record
@@ -180,6 +181,58 @@ def test_file_without_record_keeps_ca_file_with_all_given_certificates(site, tmp
     site.install(source=OLD_INPUT)
     assert (site.get("TLS"), site.get("CAFILE")) == ("yes", str(central))
     assert site.list_files() == ["Sketch-setup.log", "Sketch.ini"]
+
+
+def as_der(*names):
+    return b"".join(ssl.PEM_cert_to_DER_cert(certificate(name).decode()) for name in names)
+
+
+def as_trusted_certificate(name):
+    """Imitate ``openssl x509 -addtrust serverAuth``."""
+    der = as_der(name) + bytes.fromhex("300c300a06082b06010505070301")
+    return ssl.DER_cert_to_PEM_cert(der).replace("CERTIFICATE", "TRUSTED CERTIFICATE").encode()
+
+
+def with_label(label, name):
+    return certificate(name).replace(b"CERTIFICATE", label)
+
+
+def commented_out(name):
+    return b"".join(b"# " + line for line in certificate(name).splitlines(keepends=True))
+
+
+@pytest.mark.parametrize(
+    "existing, given, is_kept",
+    [
+        pytest.param(certificate("new") + certificate("old"), certificate("old"), True, id="more"),
+        pytest.param(certificate("old"), certificate("new"), False, id="other"),
+        pytest.param(certificate("new") + certificate("old"), as_der("old", "new"), True, id="der"),
+        pytest.param(as_der("old"), as_der("old", "new"), False, id="fewer-der"),
+        pytest.param(certificate("old"), as_trusted_certificate("old"), True, id="trusted"),
+        pytest.param(certificate("old"), as_trusted_certificate("new"), False, id="other-trusted"),
+        pytest.param(certificate("old"), with_label(b"X509 CERTIFICATE", "new"), False, id="x509"),
+        pytest.param(
+            certificate("old") + with_label(b"PKCS7", "new"), certificate("new"), False, id="p7b"
+        ),
+        pytest.param(
+            certificate("old") + commented_out("new"), certificate("new"), False, id="comment"
+        ),
+        pytest.param(
+            certificate("old") + certificate("new")[:200], certificate("old"), False, id="damaged"
+        ),
+    ],
+)
+def test_ca_files_are_compared_when_truststore_is_injected(
+    site, monkeypatch, existing, given, is_kept
+):
+    """pip-system-certs injects it into every process, before the installer is imported."""
+    monkeypatch.setattr("palclient.installer.inputs.SSLContext", truststore.SSLContext)
+    central = site.source.with_name("central.pem")
+    central.write_bytes(existing)
+    site.source.with_name("given.pem").write_bytes(given)
+    site.write_target(f"SERVERNAME={OLD}\nCAFILE={central}")
+    site.install("CAFILE=given.pem")
+    assert (site.get("CAFILE") == str(central)) == is_kept
 
 
 def test_ca_file_with_some_given_certificates_is_replaced_until_it_is_set_back(site):
