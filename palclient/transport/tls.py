@@ -66,6 +66,8 @@ class TlsTrustStore:
         if self._context is None:
             self._context = self._new_context()
         context = self._context
+        if context is not self._source and _is_unsafe_to_share(type(context)):
+            context = self._new_context()
         session_context, session = self._sessions.get(key, (None, None))
         return TlsHandshake(context, session if session_context is context else None)
 
@@ -100,7 +102,7 @@ class TlsTrustStore:
         """Save the socket's TLS session for resumption. Call this after the first response."""
         # The ticket arrives with the first response. Skip truststore, which verifies the chain
         # after every handshake: a resumed handshake has none.
-        if not _is_truststore(self._context) and (session := getattr(sock, "session", None)):
+        if not _is_truststore(type(self._context)) and (session := getattr(sock, "session", None)):
             self._sessions[key] = (getattr(sock, "context", None), session)
 
     def _new_context(self) -> ssl.SSLContext:
@@ -115,9 +117,11 @@ class TlsTrustStore:
             # truststore can use the Windows and macOS trust stores, which OpenSSL cannot.
             from truststore import SSLContext
 
-            if _truststore_supports_nonblocking():
-                context: ssl.SSLContext = SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-                return context
+            if _is_nonblocking_truststore(SSLContext):
+                # Prefer a copy that is injected into ``ssl``, as by pip-system-certs. Ours would
+                # wrap that one, and recurse endlessly on Windows and macOS.
+                context_class = ssl.SSLContext if _is_truststore(ssl.SSLContext) else SSLContext
+                return context_class(ssl.PROTOCOL_TLS_CLIENT)
         return ssl.create_default_context()
 
 
@@ -145,17 +149,31 @@ def _copy_trust(source: ssl.SSLContext) -> ssl.SSLContext | None:
     return None
 
 
-def _is_truststore(context: ssl.SSLContext | None) -> bool:
-    """Return whether a context comes from truststore, including pip's vendored copy."""
-    return any("truststore" in base.__module__ for base in type(context).__mro__)
+def _is_truststore(context_class: type) -> bool:
+    """Return whether a class comes from truststore, including pip's vendored copy."""
+    return any("truststore" in base.__module__ for base in context_class.__mro__)
 
 
-def _truststore_supports_nonblocking() -> bool:
-    """Return whether the imported truststore supports non-blocking handshakes (0.10.5 or later).
+def _is_unsafe_to_share(context_class: type) -> bool:
+    """Return whether each handshake needs its own context, because an old truststore is injected.
+
+    On Windows and macOS, it turns verification off during a handshake, and then restores the
+    previous setting. Before 0.10.5, overlapping handshakes leave it off for good.
+    """
+    is_old = _is_truststore(context_class) and not _is_nonblocking_truststore(context_class)
+    return is_old and sys.platform in {"win32", "darwin"}
+
+
+def _is_nonblocking_truststore(context_class: type) -> bool:
+    """Return whether a class is from a truststore with non-blocking handshakes (0.10.5 or later).
 
     Another package may have installed an older version, with which every handshake would fail.
+    pip's vendored copy has its own version.
     """
-    version = getattr(sys.modules.get("truststore"), "__version__", "")
+    package = context_class.__module__.rpartition(".")[0]
+    if not package.endswith("truststore"):
+        return False
+    version = getattr(sys.modules.get(package), "__version__", "")
     return [int(number) for number in re.findall(r"\d+", version)[:3]] >= [0, 10, 5]
 
 
@@ -172,8 +190,7 @@ class TlsHandshake:
         deadline = monotonic() + (sock.gettimeout() or 0.0)
         # truststore holds its context's lock during a blocking handshake, so one hung server would
         # block connections to the others. Use a non-blocking handshake instead.
-        uses_truststore = type(self._context).__module__.startswith("truststore.")
-        is_nonblocking = uses_truststore and _truststore_supports_nonblocking()
+        is_nonblocking = _is_nonblocking_truststore(type(self._context))
         try:
             wrapped = self._context.wrap_socket(
                 sock,

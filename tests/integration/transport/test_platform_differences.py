@@ -6,6 +6,7 @@ import socket
 import ssl
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 import truststore
@@ -13,7 +14,7 @@ import truststore
 from fakeserver.http import ports
 from palclient import Client
 from palclient.platforms.clock import monotonic
-from palclient.transport import sockets
+from palclient.transport import sockets, tls
 from palclient.transport.default import DefaultTransport
 from palclient.transport.tls import TlsHandshake, TlsTrustStore
 from palclient.transport.wakeup import ThreadWaker
@@ -24,13 +25,56 @@ from tests.support.transport.calls import checkout_error_message, expect_respons
 from tests.support.transport.tls import CA, trusted_server_context, with_tls
 
 
-def test_truststore_connects_during_stalled_handshake_without_resumption():
+def make_vendored_context_class(monkeypatch, version="0.10.5"):
+    """Imitate the copy of truststore in pip, which pip-system-certs injects into ``ssl``."""
+    package = "application._vendor.truststore"
+    monkeypatch.setitem(sys.modules, package, SimpleNamespace(__version__=version))
+    return type("SSLContext", (truststore.SSLContext,), {"__module__": f"{package}._api"})
+
+
+@pytest.mark.parametrize("version", ["0.10.4", "0.10.5"])
+def test_injected_truststore_is_not_wrapped_in_second_copy(monkeypatch, version):
+    vendored_class = make_vendored_context_class(monkeypatch, version)
+    monkeypatch.setattr(ssl, "SSLContext", vendored_class)
+    context = TlsTrustStore(True)._new_context()
+    assert type(context) is vendored_class
+    assert context.check_hostname is True
+
+
+@pytest.mark.parametrize(
+    "platform, version, is_shared",
+    [
+        ("win32", "0.10.4", False),
+        ("darwin", "0.10.4", False),
+        ("win32", "0.10.5", True),
+        ("linux", "0.10.4", True),
+    ],
+)
+def test_handshakes_do_not_share_context_of_old_injected_truststore(
+    monkeypatch, platform, version, is_shared
+):
+    """Overlapping handshakes would turn its verification off."""
+    monkeypatch.setattr(ssl, "SSLContext", make_vendored_context_class(monkeypatch, version))
+    monkeypatch.setattr(tls, "sys", SimpleNamespace(platform=platform, modules=sys.modules))
+    trust = TlsTrustStore(True)
+    key = ("lic1", 27000)
+    assert (trust.handshake(key)._context is trust.handshake(key)._context) == is_shared
+
+    own_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    assert TlsTrustStore(own_context).handshake(key)._context is own_context
+
+
+@pytest.mark.parametrize("is_vendored", [False, True])
+def test_truststore_connects_during_stalled_handshake_without_resumption(monkeypatch, is_vendored):
     """Check the workarounds for two limitations of the truststore library.
 
     It locks its context during a handshake, yet a stalled server must not block other connections.
     It also cannot verify a resumed TLS session, so none may be resumed.
     """
-    context = truststore.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context_class = (
+        make_vendored_context_class(monkeypatch) if is_vendored else truststore.SSLContext
+    )
+    context = context_class(ssl.PROTOCOL_TLS_CLIENT)
     resumed = []
     context.load_verify_locations(cadata=CA.cert_pem.bytes().decode())
     transport = DefaultTransport(trust=TlsTrustStore(context))
@@ -56,8 +100,10 @@ def test_truststore_connects_during_stalled_handshake_without_resumption():
     assert resumed == [False] * 3
 
 
-@pytest.mark.parametrize("version, is_used", [("0.9.2", 0), ("0.10.4", 0), ("0.11.0", 1)])
-def test_truststore_is_used_only_from_version_0_11(monkeypatch, version, is_used):
+@pytest.mark.parametrize(
+    "version, is_used", [("0.9.2", 0), ("0.10.4", 0), ("0.10.5", 1), ("0.10.10", 1), ("0.11.0", 1)]
+)
+def test_truststore_is_used_only_from_version_0_10_5(monkeypatch, version, is_used):
     """Another package may have installed an older version, which would fail every handshake."""
     monkeypatch.setattr(truststore, "__version__", version)
     context = TlsTrustStore(True)._new_context()
