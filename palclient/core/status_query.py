@@ -177,7 +177,7 @@ class StatusQuery:
             self.statuses[pending.node] = status
             self._cancel_requests_to(pending.endpoint)
         elif not is_address_discovery:
-            self.statuses.setdefault(pending.node, status)
+            self._record_failure(pending.node, status)
         if is_shared_name and not status.is_serving and event.now < self._deadline:
             for address in select_triad_addresses(event.ip_addresses)[1:]:
                 self._start_copy(
@@ -186,6 +186,15 @@ class StatusQuery:
                     connect_deadline=min(self._deadline, event.now + CONNECT_TIMEOUT_S),
                     response_deadline=self._deadline,
                 )
+
+    def _record_failure(self, node: int, status: NodeStatus) -> None:
+        """Keep a node's first failure, unless that is a closed port and another port is open.
+
+        In a search of the default ports, the refusals come first, and would hide a TLS failure.
+        """
+        previous = self.statuses.setdefault(node, status)
+        if previous.outcome == FailureKind.REFUSED.value and status.connected:
+            self.statuses[node] = status
 
     def _handle_other_address(
         self, pending: PendingRequest, response: HttpResponse, status: NodeStatus

@@ -149,6 +149,16 @@ def test_status_finds_server_when_other_default_ports_time_out() -> None:
     assert triad.tracker.topology.nodes[0].port == 27003
 
 
+def test_closed_default_ports_do_not_hide_tls_failure() -> None:
+    triad = ScriptedTriad(servers="@lic1")
+    triad.listening_ports[0] = 27003
+    triad.set_behavior("primary", failing_with(FailureKind.NOT_TRUSTED, sent=True, after_s=0.5))
+    status = triad.run(fetch_status(triad.context, now=triad.runner.now, timeout_s=2.0))
+
+    assert status.nodes[0].outcome == "not trusted"
+    assert status.nodes[0].endpoint.port == 27003
+
+
 def test_status_may_spend_whole_timeout_connecting() -> None:
     """Slow DNS must not make a node look unreachable."""
     requests = next(fetch_status(ScriptedTriad().context, now=10.0, timeout_s=5.0)).start
