@@ -25,7 +25,7 @@ _START_ADVICE = (
 )
 _ADVICE = f"No INI file was changed. {_START_ADVICE}"
 _CERTIFICATE_ADVICE = "Fix that server's certificate, then run `palserver reread` on it."
-_TLS_ADVICE = "If they use TLS, set PALCLIENT_TLS=yes, or set PALCLIENT_CAFILE to their CA file."
+TLS_ADVICE = "If they use TLS, set PALCLIENT_TLS=yes, or set PALCLIENT_CAFILE to their CA file."
 
 
 def require_triad(
@@ -56,7 +56,7 @@ def require_triad(
     has_master = status.master is not None or any(node.is_serving for node in nodes)
     if not any(node.reachable for node in nodes):
         message = f"{servername}: none of these servers responded.{states}"
-        raise NoServerReachable(message, advice=f"{_ADVICE} {_TLS_ADVICE} {proxy_hint}".rstrip())
+        raise NoServerReachable(message, advice=f"{_ADVICE} {TLS_ADVICE} {proxy_hint}".rstrip())
     findings = () if only_master else check_servername(servername, nodes)
     details = "".join(
         f"\n    {finding.message}{_format_detail(nodes[finding.position])}" for finding in findings

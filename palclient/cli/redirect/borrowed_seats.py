@@ -9,11 +9,12 @@ from contextlib import suppress
 from functools import partial
 
 from palclient.cli.output import pluralize
-from palclient.cli.verify import TIMEOUT_S, find_proxy
+from palclient.cli.verify import TIMEOUT_S, TLS_ADVICE, find_proxy
 from palclient.client.client import Client
+from palclient.core.flow import FailureKind
 from palclient.errors import ConfigError, PalError
 from palclient.formats.servername import parse_servername
-from palclient.models import FeatureUsage, ServerName
+from palclient.models import FeatureUsage, NodeStatus, ServerName
 from palclient.text.excerpt import format_excerpt
 
 MAX_QUERIED_CLUSTERS = 10
@@ -70,11 +71,23 @@ def _query_cluster(
             if status.master or any(node.is_serving for node in nodes):
                 usage = client.usage(timeout=TIMEOUT_S)
                 return cluster_id, describe_borrowed_seats(servername, usage)
-        cause = "None of them responded as the master."
+        cause = _explain_missing_master(nodes)
     except PalError as error:
         cause = error.message.partition("\n")[0]
     problem = f"Could not check the old servers {servername} for borrowed seats."
     return cluster_id, f"{problem} {cause} {_BORROWED_SEATS_CAVEAT}"
+
+
+def _explain_missing_master(nodes: Sequence[NodeStatus]) -> str:
+    """Give each node's state or failure. TLS settings for the new servers may not fit the old."""
+    states = "; ".join(f"{node.endpoint} ({node.detail or node.state})" for node in nodes)
+    cause = f"None of them responded as the master: {states}."
+    # A server that requires TLS closes a plain connection without saying why.
+    if any(
+        node.outcome in {FailureKind.RESET.value, FailureKind.CUT_SHORT.value} for node in nodes
+    ):
+        return f"{cause} {TLS_ADVICE}"
+    return cause
 
 
 def describe_borrowed_seats(servername: ServerName, usage: Sequence[FeatureUsage]) -> str:

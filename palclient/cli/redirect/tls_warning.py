@@ -55,7 +55,7 @@ def warn_about_tls_settings(
 
     Blocks for at most the path timeout and twice `TIMEOUT_S`. ``paths`` may configure a proxy.
     ``endpoints`` maps each verified SERVERNAME, in lowercase, to its servers with their ports. A
-    search of the default ports would hide a TLS failure among the refused connections.
+    search of the default ports could report the TLS failure of an unrelated service.
     """
     sample = list(
         islice((file for file in files if not is_value_path(file.path)), MAX_TESTED_FILES)
