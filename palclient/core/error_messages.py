@@ -119,7 +119,8 @@ UNUSABLE_SERVER_ERRORS = {
         "No license server has a certificate that this computer trusts",
         (
             "Check that the names in SERVERNAME match the servers' certificates, and that the"
-            f" correct CA file is configured (palclient config). {PORTAL_ADVICE}"
+            " correct CA file is configured (palclient config) and has not expired."
+            f" {PORTAL_ADVICE}"
         ),
     ),
     FailureKind.NOT_SIGNED.value: (

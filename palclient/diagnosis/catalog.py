@@ -150,9 +150,10 @@ TLS = CheckDefinition(
             " servers uses TLS."
         ),
         "not-trusted": _failure(
-            f"{PORTAL_ADVICE} Otherwise, if the certificate has expired, renew it. If the host name"
-            " does not match, use the certificate's name in SERVERNAME. If the issuer is your"
-            " organization's, add it to CAFILE."
+            f"{PORTAL_ADVICE} Otherwise, if the server's certificate has expired, renew it. If the"
+            " CA certificate has expired, replace it in CAFILE or the system's trust store. If the"
+            " host name does not match, use the certificate's name in SERVERNAME. If the issuer is"
+            " your organization's, add it to CAFILE."
         ),
     },
     redactable=("no-tls",),

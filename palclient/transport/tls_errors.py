@@ -18,6 +18,9 @@ OUTSIDE_VALIDITY_PERIOD = 0x800B0101
 HOSTNAME_MISMATCH = frozenset({62, 64, 0x800B010F, -67602})
 UNKNOWN_ISSUER = frozenset({2, 18, 19, 20, 21, 0x800B0109, 0x800B010A, -67843, -25318})
 
+# The codes do not say which certificate is affected. It may be one in the client's CA file.
+_DATE_DETAIL = "its certificate or the CA certificate {}, or this computer's clock is wrong"
+
 # What OpenSSL reports when the peer does not speak TLS at all.
 NOT_TLS_REASONS = (
     "WRONG_VERSION_NUMBER",
@@ -62,11 +65,11 @@ def _describe_verify_error(code: int, message: str, host: str) -> str:
     if code in HOSTNAME_MISMATCH:
         return f"its certificate is not valid for {host}"
     if code in EXPIRED:
-        return "its certificate has expired, or this computer's clock is wrong"
+        return _DATE_DETAIL.format("has expired")
     if code in NOT_YET_VALID:
-        return "its certificate is not valid yet, or this computer's clock is wrong"
+        return _DATE_DETAIL.format("is not valid yet")
     if code == OUTSIDE_VALIDITY_PERIOD:
-        return "its certificate has expired or is not valid yet, or this computer's clock is wrong"
+        return _DATE_DETAIL.format("has expired or is not valid yet")
     if code in UNKNOWN_ISSUER:
         return f"{UNKNOWN_ISSUER_DETAIL} ({message})"
     return f"its certificate is not valid: {message}"

@@ -198,6 +198,37 @@ def test_issuing_ca_is_trusted_without_its_root_but_its_sibling_is_not(tmp_path:
     assert "unknown issuer" in handshake_error_message(sibling_context, ca_file)
 
 
+@pytest.mark.parametrize("tier", ["root", "issuer"])
+def test_error_and_doctor_point_to_expired_ca(tmp_path: Path, capsys, tier: str) -> None:
+    root = trustme.CA()
+    issuer = root.create_child_ca()
+    trusted = root if tier == "root" else issuer
+    valid = x509.load_pem_x509_certificate(trusted.cert_pem.bytes())
+    expired = x509.CertificateBuilder(
+        issuer_name=valid.issuer,
+        subject_name=valid.subject,
+        public_key=valid.public_key(),
+        serial_number=1,
+        not_valid_before=valid.not_valid_before_utc,
+        not_valid_after=LONG_AGO,
+        extensions=list(valid.extensions),
+    ).sign(serialization.load_pem_private_key(root.private_key_pem.bytes(), None), hashes.SHA256())
+    ca_file = tmp_path / "expired.pem"
+    ca_file.write_bytes(expired.public_bytes(serialization.Encoding.PEM))
+    context = server_context(issuer.issue_cert("127.0.0.1"))
+
+    message = handshake_error_message(context, ca_file)
+    assert "or the CA certificate has expired" in message
+    assert "CA file is configured (palclient config) and has not expired" in message
+
+    ini = tmp_path / "palclient.ini"
+    with run_tls_master(context) as (_, servername):
+        ini.write_text(f"[License]\nSERVERNAME={servername}\nCAFILE=expired.pem\n")
+        assert main(["doctor", "--ini", str(ini)]) != 0
+    report = " ".join(capsys.readouterr().out.split())
+    assert "If the CA certificate has expired, replace it in CAFILE" in report
+
+
 def test_ca_file_can_be_path_object(ca_file: Path) -> None:
     with (
         run_tls_master(trusted_server_context()) as (_, servername),
