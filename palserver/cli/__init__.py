@@ -16,6 +16,7 @@ import io
 import json
 import os
 import shlex
+import ssl
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -82,6 +83,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     argv = sys.argv[1:] if argv is None else argv
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace", line_buffering=True)
+    _undo_truststore_injection()
     try:
         arguments = _parse_args(argv)
         arguments.execute(arguments)
@@ -100,6 +102,17 @@ def main(argv: Sequence[str] | None = None) -> int:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return EXIT_FAILURE
     return 0
+
+
+def _undo_truststore_injection() -> None:
+    """Restore `ssl.SSLContext` if truststore has replaced it, as with pip-system-certs.
+
+    Its class is only meant for clients that trust the system's CAs. It ignores ``sslobject_class``,
+    rejects clients without a certificate on Windows, and adds those CAs to the ones set for etcd.
+    """
+    module_name = ssl.SSLContext.__module__
+    if module_name.endswith("truststore._api"):
+        sys.modules[module_name].extract_from_ssl()
 
 
 def _parse_args(argv: Sequence[str]) -> argparse.Namespace:
