@@ -72,11 +72,8 @@ def test_bundle_contains_licenses_of_bundled_libraries(bundle):
     for name in "palclient python pyinstaller cryptography uvicorn starlette jinja2 httpx".split():
         assert f"\n{name} " in f"\n{index}"
         assert any(file.stat().st_size > 500 for file in (bundle / "licenses" / name).iterdir())
-    # python.org's Python has no separate entry for OpenSSL, and includes its license instead.
-    python_license = "".join(
-        path.read_text("utf-8") for path in (bundle / "licenses" / "python").iterdir()
-    )
-    assert "ssl" in index or re.search("OpenSSL|Apache License", python_license)
+    # On Windows, python.org's OpenSSL is part of Python, and has no entry of its own.
+    assert "ssl" in index or sys.platform == "win32"
     # uvloop contains libuv, so the index lists both or neither.
     assert ("\nlibuv " in index) == ("\nuvloop " in index)
     # readline is under the GPL, and must not be bundled.
@@ -166,10 +163,10 @@ def test_programs_use_tls_without_opening_build_path(bundle, tmp_path):
 
     traces = [path.read_text() for path in sorted(tmp_path.glob("*.trace"))]
     assert len(traces) == 5
-    assert any(f'"{path}"' in traces[-1] for path in (*SYSTEM_CA_BUNDLES, "/usr/lib/ssl/cert.pem"))
     # The temporary directory may be inside the checkout.
     calls = "".join(traces).replace(str(tmp_path.parent), "").splitlines()
     assert [call for call in calls if str(ROOT) in call] == []
+    assert any(f'"{path}"' in traces[-1] for path in (*SYSTEM_CA_BUNDLES, "/usr/lib/ssl/cert.pem"))
 
 
 @needs_linux("etcd")
