@@ -19,7 +19,9 @@ pytestmark = [
 ]
 
 
-@pytest.mark.parametrize("form, is_accepted", [("root", True), ("issuer", True), ("p7b", False)])
+@pytest.mark.parametrize(
+    "form, is_accepted", [("root", True), ("issuer", True), ("p7b", False), ("der", False)]
+)
 def test_command_accepts_only_file_that_has_new_ca(tmp_path, form, is_accepted):
     root = trustme.CA()
     issuer = root.create_child_ca()
@@ -27,6 +29,8 @@ def test_command_accepts_only_file_that_has_new_ca(tmp_path, form, is_accepted):
     new_ca = (issuer if form == "issuer" else root).cert_pem.bytes()
     if form == "p7b":
         new_ca = pkcs7.serialize_certificates(x509.load_pem_x509_certificates(new_ca), Encoding.PEM)
+    if form == "der":
+        new_ca = x509.load_pem_x509_certificate(new_ca).public_bytes(Encoding.DER)
     (tmp_path / "both.pem").write_bytes(trustme.CA().cert_pem.bytes() + new_ca)
     # The administrator's computer often trusts the company's root already.
     system_store = tmp_path / "system"
