@@ -62,7 +62,7 @@ def _rewrite(path: Path, max_version: int, change: Callable[[sqlite3.Connection]
     require_free_space(path, 2 * path.stat().st_size)
     wait_until_thawed(path)
     uri = f"{path.absolute().as_uri()}?mode=rw"
-    with closing(sqlite3.connect(uri, LOCK_TIMEOUT_S, uri=True)) as db:
+    with closing(sqlite3.connect(uri, timeout=LOCK_TIMEOUT_S, uri=True)) as db:
         (version,) = db.execute("PRAGMA user_version").fetchone()
         if version > max_version:
             raise sqlite3.NotSupportedError("it was written by a newer palserver release")
