@@ -66,14 +66,25 @@ def _rewrite(path: Path, max_version: int, change: Callable[[sqlite3.Connection]
         (version,) = db.execute("PRAGMA user_version").fetchone()
         if version > max_version:
             raise sqlite3.NotSupportedError("it was written by a newer palserver release")
-        if not version:  # Nothing has been stored in it yet.
+        # The version does not show whether there are tables, because an SQL dump omits it.
+        if not db.execute("SELECT * FROM sqlite_master").fetchall():
             return
         # Zeroing the rows would only cost writes, because it misses their earlier copies.
         db.execute("PRAGMA secure_delete = OFF")
         with db:
             change(db)
         # Rebuild even if nothing has changed, since the last pass may have been killed here.
-        db.execute("VACUUM")
+        _rebuild(db)
         is_busy, _, _ = db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
         if is_busy:
             raise sqlite3.OperationalError("another program is reading it")
+
+
+def _rebuild(db: sqlite3.Connection) -> None:
+    try:
+        db.execute("VACUUM")
+    except sqlite3.OperationalError as error:
+        if error.sqlite_errorcode != sqlite3.SQLITE_FULL:
+            raise
+        message = "its disk or the temporary directory (TMPDIR) has no room for a copy"
+        raise sqlite3.OperationalError(message) from error

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import re
+import stat
 import sys
 import threading
 import time
@@ -119,9 +120,10 @@ class DebugLog(RotatingFileHandler):
 
     def _reopen_if_moved(self) -> None:
         with suppress(OSError):
-            if self.stream and os.path.samestat(
-                os.fstat(self.stream.fileno()), Path(self.baseFilename).stat()
-            ):
+            on_disk = Path(self.baseFilename).stat()
+            if self.stream and os.path.samestat(os.fstat(self.stream.fileno()), on_disk):
+                if stat.S_ISREG(on_disk.st_mode) and not on_disk.st_size:
+                    self._last_timestamp_hour = ()  # It may have been emptied, and lost its date.
                 return
         with suppress(OSError):
             old_stream = self.stream
@@ -163,4 +165,10 @@ class DebugLog(RotatingFileHandler):
         self._last_timestamp_hour = ()
 
     def _open(self) -> TextIOWrapper:
+        # A power cut can leave half a line, which would hide the next TIMESTAMP from keep-names.
+        if os.path.isfile(self.baseFilename):  # noqa: PTH113 - Path.is_file() may raise
+            with suppress(OSError), open(self.baseFilename, "r+b") as file:
+                file.seek(-1, os.SEEK_END)
+                if file.read(1) != b"\n":
+                    file.write(b"\n")
         return open(self.baseFilename, "a", buffering=1, encoding="utf-8", opener=open_private)

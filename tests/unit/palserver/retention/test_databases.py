@@ -5,6 +5,7 @@ import sqlite3
 from contextlib import closing
 from datetime import date, timedelta
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -82,6 +83,23 @@ def test_file_of_newer_release_is_left_alone(database):
     with pytest.raises(sqlite3.Error, match="newer"):
         database.remove_old_names()
     assert database.path.read_bytes() == content
+
+
+def test_file_that_was_restored_from_dump_without_version_is_included(database, tmp_path):
+    with closing(sqlite3.connect(database.path)) as db:
+        db.execute("PRAGMA user_version = 0")
+    database.remove_old_names()
+    assert not files_naming(tmp_path, "olduser")
+
+
+@pytest.mark.parametrize(
+    "code, text", [(sqlite3.SQLITE_FULL, "TMPDIR"), (sqlite3.SQLITE_BUSY, "original")]
+)
+def test_lack_of_space_during_rebuild_also_names_temporary_directory(code, text):
+    error = sqlite3.OperationalError("original")
+    error.sqlite_errorcode = code
+    with pytest.raises(sqlite3.OperationalError, match=text):
+        databases._rebuild(Mock(execute=Mock(side_effect=error)))
 
 
 def test_pass_needs_twice_file_size_plus_reserve(database, monkeypatch):

@@ -115,6 +115,23 @@ def test_rotated_log_continues_with_timestamp(logs):
     assert second_line.endswith("second")
 
 
+def test_lines_after_torn_line_are_kept(tmp_path, virtual_loop):
+    (tmp_path / "debug.log").write_text(OLD[:-5])
+    with DebugLog(tmp_path, "acme").installed() as debug_log:
+        debug_log.write(["newuser"])
+        LogDirectory(tmp_path, virtual_loop, debug_log).trim()
+    assert files_naming(tmp_path, "newuser")
+    assert not files_naming(tmp_path, "oldus")
+
+
+def test_emptied_log_continues_with_timestamp(logs):
+    logs.debug_log.write(["first"])
+    logs.write({0: ""})
+    logs.debug_log.reopen()
+    logs.debug_log.write(["second"])
+    assert "TIMESTAMP" in logs.read()[0]
+
+
 def test_rotation_discards_no_newer_line_when_all_ten_files_exist(logs):
     """A clock that is wrong after a boot puts an old section behind newer ones."""
     texts = {number: log_section(FIRST_DAY, f"user{number}") for number in range(9, -1, -1)}
