@@ -348,8 +348,9 @@ def test_progress_bar_is_shown_if_stderr_is_terminal(redirect_cli: RedirectComma
     subprocess.run(
         command, stderr=terminal_fd, stdout=subprocess.PIPE, env=environment, check=True, timeout=30
     )
-    os.close(terminal_fd)
+    os.set_blocking(controller_fd, False)
     output = os.read(controller_fd, 1 << 16).decode()
+    os.close(terminal_fd)  # Only now, because macOS discards unread output.
     os.close(controller_fd)
     assert "writing" in output
     assert "1/1" in output
