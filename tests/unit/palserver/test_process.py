@@ -162,6 +162,7 @@ def test_shutdown_saves_usage_and_closes_databases(server):
     # SQLite deletes a write-ahead log when its database is closed.
     assert list(server.state_dir.glob("*-wal")) == []
     assert "ann" in {row.user for row in read_rows(server.state_dir)}
+    assert (server.state_dir / "events.db").exists()
     assert [held.feature for held in ConfigHistory(server.state_dir).last.usage.held] == ["F"]
     assert not (server.state_dir / ETCD_MODE_FILE).exists()
 
