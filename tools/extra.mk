@@ -31,7 +31,7 @@ Specialized tests; each target installs the tools that it needs
                         if it is installed (Debian: apt install slurm-wlm munge)
   test-bundle           the server bundle for Linux
   test-systemd          that bundle in a Debian VM, including a reboot (root; 10 min)
-  test-container        that bundle in podman and Docker, and the alerts (Debian, root; 15 min)
+  test-container        that bundle in podman and Docker, and the alerts (Debian, root; 20 min)
   test-shares           the cifs client and Samba in a guest (Debian 12, root; 3 min)
 
 Windows tests; all but the last two run under Wine
