@@ -188,12 +188,14 @@ class StatusQuery:
                 )
 
     def _record_failure(self, node: int, status: NodeStatus) -> None:
-        """Keep a node's first failure, unless that is a closed port and another port is open.
+        """Keep a node's first failure, unless a closed port would hide an untrusted certificate.
 
-        In a search of the default ports, the refusals come first, and would hide a TLS failure.
+        In a search of the default ports, the refusals come first. Any other failure on an open port
+        is likely to be an unrelated service, and would hide that the server is stopped.
         """
         previous = self.statuses.setdefault(node, status)
-        if previous.outcome == FailureKind.REFUSED.value and status.connected:
+        is_untrusted = status.outcome == FailureKind.NOT_TRUSTED.value
+        if previous.outcome == FailureKind.REFUSED.value and is_untrusted:
             self.statuses[node] = status
 
     def _handle_other_address(

@@ -159,6 +159,15 @@ def test_closed_default_ports_do_not_hide_tls_failure() -> None:
     assert status.nodes[0].endpoint.port == 27003
 
 
+def test_unrelated_service_on_default_port_does_not_hide_that_server_is_stopped() -> None:
+    triad = ScriptedTriad(servers="@lic1")
+    triad.listening_ports[0] = 27003
+    triad.set_behavior("primary", failing_with(FailureKind.RESET, sent=True, after_s=0.5))
+    status = triad.run(fetch_status(triad.context, now=triad.runner.now, timeout_s=2.0))
+
+    assert status.nodes[0].outcome == "refused"
+
+
 def test_status_may_spend_whole_timeout_connecting() -> None:
     """Slow DNS must not make a node look unreachable."""
     requests = next(fetch_status(ScriptedTriad().context, now=10.0, timeout_s=5.0)).start
