@@ -9,6 +9,7 @@ import ssl
 import sys
 from contextlib import suppress
 from traceback import walk_tb
+from typing import Any
 
 from palclient.core.flow import FailureKind
 from palclient.errors import ConfigError
@@ -51,6 +52,8 @@ class TlsTrustStore:
         self._source = source
         self._context = source if isinstance(source, ssl.SSLContext) else None
         self._any_hostname_context: ssl.SSLContext | None = None
+        # Kept for a context per handshake, which must not fail if the file becomes unreadable.
+        self._ca_arguments: dict[str, Any] = {}
         self._loaded_at = monotonic()
         # The latest session with each server, so that new connections can skip the full handshake.
         # Each is stored with its context, because ``ssl`` rejects it in any other.
@@ -67,7 +70,10 @@ class TlsTrustStore:
             self._context = self._new_context()
         context = self._context
         if context is not self._source and _is_unsafe_to_share(type(context)):
-            context = self._new_context()
+            has_certificates = "cadata" in self._ca_arguments
+            context = (
+                _create_context(**self._ca_arguments) if has_certificates else self._new_context()
+            )
         session_context, session = self._sessions.get(key, (None, None))
         return TlsHandshake(context, session if session_context is context else None)
 
@@ -109,7 +115,7 @@ class TlsTrustStore:
         """Create an SSL context that trusts the configured CA file, or else the system's CAs."""
         if isinstance(self._source, str):
             try:
-                return create_ca_context(self._source)
+                return load_ca_file(self._source, self._load_certificates)
             except ConfigError as error:
                 detail = f"{error.message} {error.advice}".strip()
                 raise TransportError(FailureKind.NOT_TRUSTED, detail) from error
@@ -124,10 +130,20 @@ class TlsTrustStore:
                 return context_class(ssl.PROTOCOL_TLS_CLIENT)
         return ssl.create_default_context()
 
+    def _load_certificates(self, **arguments: Any) -> ssl.SSLContext:
+        context = _create_context(**arguments)
+        if _is_unsafe_to_share(type(context)):
+            self._ca_arguments = arguments
+        return context
+
 
 def create_ca_context(path: str) -> ssl.SSLContext:
     """Create a context that trusts each certificate in a CA file. Blocks. Raises ConfigError."""
-    context = load_ca_file(path, ssl.create_default_context)
+    return load_ca_file(path, _create_context)
+
+
+def _create_context(**ca_arguments: Any) -> ssl.SSLContext:
+    context = ssl.create_default_context(**ca_arguments)
     # Accept an issuing CA without its root, as Python 3.13 and later do by default.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return context

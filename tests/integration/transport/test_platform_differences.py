@@ -64,6 +64,19 @@ def test_handshakes_do_not_share_context_of_old_injected_truststore(
     assert TlsTrustStore(own_context).handshake(key)._context is own_context
 
 
+def test_context_for_each_handshake_does_not_need_ca_file_again(monkeypatch, tmp_path):
+    """A running application must keep its seat while the share with that file is offline."""
+    monkeypatch.setattr(tls, "_is_unsafe_to_share", lambda _: True)
+    CA.cert_pem.write_to_path(path := tmp_path / "ca.pem")
+    trust = TlsTrustStore(path)
+    first = trust.handshake(("lic1", 27000))._context
+    path.unlink()
+    second = trust.handshake(("lic1", 27000))._context
+    assert second is not first
+    assert len(second.get_ca_certs()) == 1
+    assert second.verify_flags & ssl.VERIFY_X509_PARTIAL_CHAIN
+
+
 @pytest.mark.parametrize("is_vendored", [False, True])
 def test_truststore_connects_during_stalled_handshake_without_resumption(monkeypatch, is_vendored):
     """Check the workarounds for two limitations of the truststore library.
