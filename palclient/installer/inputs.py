@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from base64 import b64decode
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from ssl import PROTOCOL_TLS_CLIENT, SSLContext
 
@@ -38,7 +38,7 @@ _USAGE = "The arguments are: TARGET.ini [SOURCE.ini] [SERVERNAME= TLS= CAFILE= P
 _CONTROL_CHARACTER = r"[\x00-\x08\n-\x1f\x7f-\x9f\u2028\u2029]"
 _JOINED_SECRET = rf"(?i)({PROXY.key}|{ACCESS_KEY.key})\s*="
 _URL_WITH_PASSWORD = r"://[^:@]*:.*@"  # noqa: S105 - a pattern
-_PEM_CERTIFICATE = rb"(?m)^-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----$([^-]*)"
+_PEM_CERTIFICATE = rb"(?m)^-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----[ \t\r]*$([^-]*)"
 _CA_FORMAT = FileFormatSpec(
     content="CA certificate", limit_bytes=SIZE_LIMIT_BYTES, error=ConfigError, save_as=""
 )
@@ -196,17 +196,21 @@ def _list_certificates(path: Path) -> set[bytes]:
     """
     load_ca_file(str(path), SSLContext(PROTOCOL_TLS_CLIENT).load_verify_locations)
     content = read_pem(str(path), "CA certificate file")
-    blocks = [content] if is_der(content) else map(b64decode, re.findall(_PEM_CERTIFICATE, content))
-    certificates = set()
-    for block in blocks:
-        # DER certificates can be concatenated, and trust settings follow a "trusted certificate".
-        rest = block
-        while is_der(rest):
-            header_size = 2 + (rest[1] & 0x7F)
-            size = header_size + int.from_bytes(rest[2:header_size])
-            certificates.add(rest[:size])
-            rest = rest[size:]
-    return certificates
+    if is_der(content):
+        return set(_split_der(content))
+    if b"BEGIN TRUSTED CERTIFICATE" in content:  # OpenSSL then reads the file without repairs.
+        content = read_source(path, _CA_FORMAT)[0]
+    blocks = map(b64decode, re.findall(_PEM_CERTIFICATE, content))
+    # Trust settings follow a "trusted certificate".
+    return {next(_split_der(block), block) for block in blocks}
+
+
+def _split_der(content: bytes) -> Iterator[bytes]:
+    while is_der(content):
+        header_size = 2 + (content[1] & 0x7F)
+        size = header_size + int.from_bytes(content[2:header_size])
+        yield content[:size]
+        content = content[size:]
 
 
 def _read_certificate(path: Path) -> bytes:

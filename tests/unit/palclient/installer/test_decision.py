@@ -210,6 +210,18 @@ def commented_out(name):
         pytest.param(as_der("old"), as_der("old", "new"), False, id="fewer-der"),
         pytest.param(certificate("old"), as_trusted_certificate("old"), True, id="trusted"),
         pytest.param(certificate("old"), as_trusted_certificate("new"), False, id="other-trusted"),
+        pytest.param(
+            as_trusted_certificate("old").replace(b"\n", b"\r\n"),
+            certificate("old"),
+            True,
+            id="crlf",
+        ),
+        pytest.param(
+            as_trusted_certificate("old") + b"> " + certificate("new").replace(b"\n", b"\n> "),
+            certificate("new"),
+            False,
+            id="quoted-after-trusted",
+        ),
         pytest.param(certificate("old"), with_label(b"X509 CERTIFICATE", "new"), False, id="x509"),
         pytest.param(
             certificate("old") + with_label(b"PKCS7", "new"), certificate("new"), False, id="p7b"
