@@ -75,9 +75,9 @@ class DiskMonitor:
         leader = next((member for member in statuses if _is_leader(statuses[member])), None)
         if leader is None or not self._is_slow(timings[leader]):
             return
-        # A member behind a firewall cannot be measured either, but the leader gets its votes.
-        is_member_down = len(timings) < len(members) and timings[leader].active_peers < FOLLOWERS
-        if is_member_down:
+        # A member behind a firewall cannot be measured either, but another one gets its messages.
+        is_member_unheard = all(timing.active_peers < FOLLOWERS for timing in timings.values())
+        if len(timings) < len(members) and is_member_unheard:
             return
         # The leader's own server goes first, because it can compare both followers. The others
         # step in one check later, since servers before 0.15.0 do not hand over.

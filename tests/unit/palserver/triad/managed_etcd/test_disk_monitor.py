@@ -36,6 +36,7 @@ class StubCluster:
         response_s: By host, how long its metrics take.
         pages: By host, a text or an error in place of its metrics.
         voters: The hosts that send Raft messages.
+        cut_links: The senders and receivers between which those messages are lost.
     """
 
     def __init__(self, loop):
@@ -45,6 +46,7 @@ class StubCluster:
         self.flush_s = dict.fromkeys(HOST_BY_URL.values(), 0.002)
         self.response_s = dict.fromkeys(HOST_BY_URL.values(), 0.01)
         self.pages = {}
+        self.cut_links = set()
         self.voters = set(self.flush_s)
         self.sent_bytes = Counter(dict.fromkeys(self.voters, 500))
         self.totals = {host: Counter(count=1000, sum=2) for host in self.flush_s}
@@ -66,7 +68,7 @@ class StubCluster:
         metrics = METRICS.format(**self.totals[host]) + "".join(
             RECEIVED_METRIC.format(sender=sender, total=total)
             for sender, total in self.sent_bytes.items()
-            if sender != host
+            if sender != host and (sender, host) not in self.cut_links
         )
         page = self.pages.get(host, metrics)
         if isinstance(page, Exception):
@@ -218,6 +220,13 @@ def test_slow_leader_stays_until_stopped_member_is_back(cluster):
 def test_slow_leader_hands_over_if_silent_member_votes(cluster):
     """A member behind a firewall votes over the connections that it opens."""
     cluster.pages["lic3"] = httpx.ConnectTimeout("dropped")
+    assert cluster.check(lic1=0.4) == [("lic1", "lic2")]
+
+
+def test_slow_leader_hands_over_if_silent_member_only_reaches_follower(cluster):
+    """Those two can form a quorum without the slow disk."""
+    cluster.pages["lic3"] = httpx.ConnectTimeout("dropped")
+    cluster.cut_links.add(("lic3", "lic1"))
     assert cluster.check(lic1=0.4) == [("lic1", "lic2")]
 
 
