@@ -75,6 +75,7 @@ def open_store(settings: Settings, files: LoadedConfigFiles) -> EtcdStore:
     store.local_member = LocalEtcdMemberMonitor(etcd, local_url)
     store.etcd_health.local_url = local_url
     store.etcd_health.is_managed = bool(settings.with_etcd)
+    store.etcd_health.uses_server_keys = bool(files.etcd_keys)
     if not settings.etcd_prefix:
         vendors = configuration.list_vendors(files)
         store.prefix_finder = EtcdPrefixResolver(

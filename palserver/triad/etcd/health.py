@@ -47,6 +47,7 @@ class EtcdHealthMonitor:
         last_error: Why the last poll of etcd failed, or "" if it succeeded.
         local_url: The URL of the etcd member on this machine, or "" if there is none.
         is_managed: Whether palserver runs the etcd members.
+        uses_server_keys: Whether their certificates are derived from the Ed25519 server keys.
         get_local_faults: Returns the known problems of the managed member on this machine.
     """
 
@@ -64,6 +65,7 @@ class EtcdHealthMonitor:
         # The caller sets these if an etcd member runs on this machine.
         self.local_url = ""
         self.is_managed = False
+        self.uses_server_keys = False
         self.get_local_faults: Callable[[], Sequence[str]] = tuple
 
     def record_latency(self, latency_s: float) -> None:
@@ -108,12 +110,21 @@ class EtcdHealthMonitor:
             if isinstance(status, EtcdError) and not status.code
         }
 
+    def _is_local_member_slow(self) -> bool:
+        """Whether the local member has stopped responding in time, which no firewall can cause."""
+        error = self._unreachable_members().get(self.local_url, "")
+        return error.startswith(TIMEOUT_PREFIX) and self.local_url in self._version_by_url
+
+    def _may_be_blocked(self, urls: Collection[str]) -> bool:
+        """Whether a closed port can explain that the members at ``urls`` are unreachable."""
+        return any(url != self.local_url or not self._is_local_member_slow() for url in urls)
+
     def _connectivity_advice(self) -> str:
         return connectivity_advice(self._etcd.urls, is_managed=self.is_managed)
 
     def _unreachable_advice(self, errors: Collection[str]) -> str:
         # Refusing to start would be worse, because this machine's etcd member can still vote.
-        if self.is_managed and any("HANDSHAKE_FAILURE" in error for error in errors):
+        if self.uses_server_keys and any("HANDSHAKE_FAILURE" in error for error in errors):
             return (
                 "FIPS mode or a crypto policy on this machine may forbid Ed25519, which etcd's"
                 " default certificates use. Run `palserver etcd-certificates`, install its files"
@@ -128,7 +139,7 @@ class EtcdHealthMonitor:
 
     def _outage_advice(self, *, may_be_slow: bool) -> str:
         """Return the likely fixes for a lost quorum. Ports matter only if a member is silent."""
-        if self._status_by_url and not self._unreachable_members():
+        if self._status_by_url and not self._may_be_blocked(self._unreachable_members()):
             return SLOWNESS_ADVICE
         advice = self._connectivity_advice()
         return f"{advice} {SLOWNESS_ADVICE}" if may_be_slow else advice
@@ -138,9 +149,7 @@ class EtcdHealthMonitor:
         unreachable = self._unreachable_members()
         local_faults = self.get_local_faults()  # Known problems of this machine's etcd process.
         is_local_silent = unreachable.get(self.local_url, "").startswith(TIMEOUT_PREFIX)
-        # No firewall affects the local member, so if it used to respond, this machine may be slow.
-        may_be_slow = is_local_silent and self.local_url in self._version_by_url
-        advice = self._outage_advice(may_be_slow=may_be_slow)
+        advice = self._outage_advice(may_be_slow=self._is_local_member_slow())
         no_quorum = f"etcd has no quorum. {advice} {RESTORE_HINT}"
         if any("no leader" in error for error in self._errors()):
             if self.local_url in unreachable and local_faults:
@@ -170,7 +179,8 @@ class EtcdHealthMonitor:
             warning = f"Cannot reach etcd at {', '.join(urls)}: {error}."
             # An outage or a local fault has its own warning, which already suggests the fix.
             if not cause and not self.get_local_faults() and _AVAILABILITY_ERROR.search(error):
-                warning += f" {self._connectivity_advice()}"
+                is_blocked = self._may_be_blocked(urls)
+                warning += f" {self._connectivity_advice() if is_blocked else SLOWNESS_ADVICE}"
             yield warning
 
     def warnings(self) -> Iterator[str]:

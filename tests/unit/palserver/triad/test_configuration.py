@@ -224,6 +224,14 @@ def test_store_monitors_etcd_member_of_its_own_server(load, tmp_path, hosts, set
     assert store.etcd_health.is_managed is (settings is MANAGED)
 
 
+@pytest.mark.parametrize("etcd_keys", [(), ("aa" * 32,) * 3])
+def test_health_monitor_knows_whether_etcd_uses_server_keys(load, etcd_keys):
+    files = replace(load(), etcd_keys=etcd_keys)
+    store = open_store(files.settings, files)
+    asyncio.run(store.close())
+    assert store.etcd_health.uses_server_keys is bool(etcd_keys)
+
+
 @pytest.mark.parametrize("setting, prefix", [(None, None), ("/own", "/own/"), ("/own/", "/own/")])
 def test_key_prefix_is_discovered_only_if_not_set(load, setting, prefix):
     files = load(etcd_prefix=setting)

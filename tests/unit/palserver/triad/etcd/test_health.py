@@ -169,6 +169,24 @@ def test_silent_local_member_suggests_slowness_only_if_it_has_responded_before(
     assert ("CPU" in health.outage_cause) is (earlier_status is not TIMED_OUT)
 
 
+@pytest.mark.parametrize("last_error", ["", str(TIMED_OUT)])
+@pytest.mark.parametrize("silent_index, mentions_ports", [(0, False), (1, True)])
+def test_member_that_stops_responding_gets_advice_on_ports_unless_it_is_local(
+    virtual_loop, silent_index, mentions_ports, last_error
+):
+    etcd = make_stubbed_client()
+    health = EtcdHealthMonitor(etcd)
+    health.local_url = MEMBER_URLS[0]
+    health.last_error = str(TIMED_OUT)
+    for silent_url in ("", MEMBER_URLS[silent_index]):
+        etcd.gateway.responses["maintenance/status"] = lambda request, url=silent_url: (
+            TIMED_OUT if request.url == url else {"version": "3.5.21"}
+        )
+        virtual_loop.run(health.check(reclaim_space=False))
+    health.last_error = last_error
+    assert ("TCP port" in " ".join(health.problems())) is mentions_ports
+
+
 def test_etcd_is_slow_after_one_slow_poll_or_timeout_and_during_warning(virtual_loop):
     health = EtcdHealthMonitor(make_stubbed_client())
     health.record_latency(SLOW_RESPONSE_S)
@@ -349,11 +367,11 @@ def test_etcd_is_assumed_external_so_peer_port_is_not_derived():
     assert "port 4000 " in health.outage_cause
 
 
-@pytest.mark.parametrize("is_managed", [True, False])
-def test_handshake_failure_of_managed_etcd_suggests_certificate_files(is_managed):
+@pytest.mark.parametrize("uses_server_keys", [True, False])
+def test_handshake_failure_is_blamed_on_ed25519_only_if_etcd_uses_it(uses_server_keys):
     """A crypto policy without Ed25519 leaves no common signature algorithm."""
     error = EtcdError("[SSL: SSLV3_ALERT_HANDSHAKE_FAILURE] ssl/tls alert handshake failure")
     health = run_health_check(error, error, CONNECT_FAILED, last_error=str(error))
-    health.is_managed = is_managed
+    health.uses_server_keys = uses_server_keys
     for term in "FIPS", "Ed25519", "etcd-certificates":
-        assert (term in health.outage_cause) == is_managed
+        assert (term in health.outage_cause) == uses_server_keys
