@@ -61,6 +61,9 @@ EXIT_USAGE = 2
 EXIT_NO_SERVER = 5
 EXIT_INTERRUPTED = 130
 
+FIPS_MESSAGE = "OpenSSL refuses a required algorithm, probably because of FIPS mode."
+FIPS_ADVICE = "If OPENSSL_CONF names a FIPS configuration, unset it for palserver."
+
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the top-level argument parser, with a subparser for each command."""
@@ -101,7 +104,17 @@ def main(argv: Sequence[str] | None = None) -> int:
         # Discard further output, or Python reports the error again when it flushes at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return EXIT_FAILURE
+    except Exception as error:
+        if not _is_refused_algorithm(error):
+            raise
+        return _report_error(ConfigError(FIPS_MESSAGE, advice=FIPS_ADVICE), EXIT_USAGE, argv)
     return 0
+
+
+def _is_refused_algorithm(error: Exception) -> bool:
+    """Return whether ``cryptography`` failed because its OpenSSL offers no such algorithm."""
+    is_from_cryptography = type(error).__module__ == "cryptography.exceptions"
+    return is_from_cryptography and ":unsupported:" in str(error)
 
 
 def _undo_truststore_injection() -> None:

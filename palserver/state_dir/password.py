@@ -73,7 +73,8 @@ def _explain_scrypt_failure(error: ValueError) -> ConfigError:
     return ConfigError(
         message,
         advice="FIPS mode does not allow scrypt. Use the standalone server bundle, which has its"
-        " own OpenSSL, or manage the server with `palserver` commands instead of the console.",
+        " own OpenSSL, and do not give it a FIPS configuration in OPENSSL_CONF. Or manage the"
+        " server with `palserver` commands instead of the console.",
     )
 
 

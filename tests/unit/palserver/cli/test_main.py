@@ -7,6 +7,7 @@ import sys
 from types import SimpleNamespace
 
 import pytest
+from cryptography.exceptions import InternalError
 
 from palclient import ConfigError, PalError
 from palserver import cli
@@ -20,6 +21,7 @@ from tests.support.systems import needs_posix
         (PalError("Failed."), 1, "Failed."),
         (ConfigError("Invalid."), 2, "Invalid."),
         (ModuleNotFoundError(name="h11"), 2, "h11"),
+        (InternalError("(error:0308010C:inner_evp_generic_fetch:unsupported:)", []), 2, "FIPS"),
         (ServerNotRunningError("Stopped."), 5, "Stopped."),
         (KeyboardInterrupt(), 130, "Interrupted"),
     ],
@@ -30,6 +32,13 @@ def test_error_is_reported_with_its_exit_code(run_cli, send_command, error, exit
     assert result.exit_code == json.loads(result.out)["exit_code"] == exit_code
     assert message in json.loads(result.out)["error"]
     assert message in result.err
+
+
+@pytest.mark.parametrize("error", [InternalError("no memory", []), ValueError(":unsupported:")])
+def test_unrelated_error_is_not_blamed_on_fips_mode(run_cli, send_command, error):
+    send_command.side_effect = error
+    with pytest.raises(type(error)):
+        run_cli("reread")
 
 
 @pytest.mark.parametrize("arguments", ["", "reread --forc", "reread --state-dir=", "etcd-config"])
