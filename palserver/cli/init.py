@@ -94,7 +94,9 @@ def _find_hostid() -> str:
 
 def _make_directory(directory: Path) -> None:
     if not directory.is_dir():
-        directory.mkdir(parents=True)
+        if not directory.parent.exists() and directory.parent != directory:
+            _make_directory(directory.parent)
+        directory.mkdir(exist_ok=True)
         directory.chmod(0o755)  # The service account needs access regardless of the umask.
 
 

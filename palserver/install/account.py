@@ -81,6 +81,12 @@ def find_unreadable(name: str, paths: Iterable[Path]) -> Path | None:
     return next((path for path in existing if _is_access_denied(name, "-r", path)), None)
 
 
+def find_closed_parent(name: str, path: Path) -> Path | None:
+    """Return the outermost directory above ``path`` that the account cannot enter, if any."""
+    parents = reversed(path.parents)
+    return next((parent for parent in parents if _is_access_denied(name, "-x", parent)), None)
+
+
 def find_unwritable(name: str, directory: Path) -> Path | None:
     """Return the directory, or its closest existing parent, if the account cannot write to it."""
     existing = next(filter(os.path.exists, (directory, *directory.parents)))
@@ -88,7 +94,7 @@ def find_unwritable(name: str, directory: Path) -> Path | None:
 
 
 def _is_access_denied(user: str, test_flag: str, path: Path) -> bool:
-    """Check a user's access by running ``test -r`` or ``test -w`` as that user.
+    """Check a user's access by running ``test`` with a flag such as ``-r`` as that user.
 
     Returns False if the check cannot be run, for example because this process is not root.
     """

@@ -84,9 +84,11 @@ def test_service_account_can_read_settings_despite_strict_umask(run_cli):
     previous_umask = os.umask(0o077)
     try:
         run_cli("init", "new", "--name=lic1")
+        run_cli("init", "parent/new", "--name=lic1")
     finally:
         os.umask(previous_umask)
-    assert stat.S_IMODE(Path("new").stat().st_mode) == 0o755
+    for directory in ("new", "parent", "parent/new"):
+        assert stat.S_IMODE(Path(directory).stat().st_mode) == 0o755
     assert stat.S_IMODE(Path("new/palserver.ini").stat().st_mode) == 0o644
 
 
