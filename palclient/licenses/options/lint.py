@@ -54,10 +54,15 @@ def check_name(
         # Such a name can still match a Linux account from a directory service.
         message = f"{excerpt} will not match Windows clients, which omit the account's domain."
         account = name.rpartition("\\")[2].partition("@")[0]
-        example = f", as in {format_excerpt(account)}" if account.strip("*") else ""
+        # A bare * would match everyone.
+        addition = (
+            f"the account name without the domain, as in {format_excerpt(account)}"
+            if account.strip("*")
+            else "each account's name without the domain"
+        )
         advice = (
             "Linux clients in a domain can send the full name, so list both forms: keep this one,"
-            f" and add the account name without the domain{example}."
+            f" and add {addition}. For RESERVE and MAX, put them into one GROUP."
         )
         log.warning(token, message, advice)
 

@@ -73,3 +73,10 @@ def test_user_name_with_domain_gets_warning(lint, rules):
     assert "as in kit." in output
     # Replacing the name would let an excluded Linux user in.
     assert "Linux clients in a domain can send the full name, so list both forms" in output
+    # Two lines would reserve twice the seats.
+    assert "For RESERVE and MAX, put them into one GROUP" in output
+
+
+def test_wildcard_with_domain_is_not_advised_to_become_bare_wildcard(lint):
+    output = lint({"main.lic": make_license("a"), "a.opt": "INCLUDEALL USER *@firm.example\n"})
+    assert "add each account's name" in output
