@@ -172,7 +172,7 @@ bundle:
 	    VENV=$(BUNDLE) PYTHON="$(BUNDLE_PYTHON)" REQUIREMENTS=requirements/bundle.txt venv
 	@$(BUNDLE)/bin/python -m tools.bundle $(if $(ETCD),--etcd '$(ETCD)') $(GLIBC:%=--glibc %)
 
-test-bundle: $(READY) bundle
+test-bundle: $(READY) bundle host-tools
 	TEST_BUNDLE=1 $(BIN)/python -m pytest tests/system/packaging/bundle/test_bundle.py
 
 test-bundle-windows:
@@ -407,11 +407,11 @@ test-powershell: $(READY)
 	REQUIRE_POWERSHELL=1 PATH="$$PATH:$(POWERSHELL)/bin" $(BIN)/python -m pytest \
 	    tests/project/docs/test_windows_page.py tests/unit/palclient/cli/test_completion.py
 
-HOST_TOOLS := iproute2 nftables conntrack procps e2fsprogs
+HOST_TOOLS := iproute2 nftables conntrack procps e2fsprogs strace
 
 # If the tools cannot be installed, the tests are skipped with a reason.
 host-tools:
-	@type ip nft conntrack sysctl mkfs.ext4 >/dev/null 2>&1 || test "$$(id -u)" != 0 || \
+	@type ip nft conntrack sysctl mkfs.ext4 strace >/dev/null 2>&1 || test "$$(id -u)" != 0 || \
 	    ! command -v apt-get >/dev/null || \
 	    { apt-get update -qq && apt-get install -qq -y --no-install-recommends $(HOST_TOOLS); } || true
 
