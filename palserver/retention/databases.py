@@ -71,6 +71,7 @@ def _rewrite(path: Path, max_version: int, change: Callable[[sqlite3.Connection]
             return
         # Zeroing the rows would only cost writes, because it misses their earlier copies.
         db.execute("PRAGMA secure_delete = OFF")
+        db.execute("PRAGMA synchronous = NORMAL")  # Each large flush delays the commits of seats.
         with db:
             change(db)
         # Rebuild even if nothing has changed, since the last pass may have been killed here.
