@@ -1,6 +1,5 @@
 """``palserver service`` on a stub Linux machine."""
 
-import sys
 from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
@@ -136,10 +135,10 @@ def test_unreadable_key_prevents_reinstall_only_if_service_could_read_it(
 
 def test_error_names_directory_that_account_cannot_enter(install, linux_host, tmp_path):
     """root may have created it under umask 027."""
-    linux_host.denied |= {("pal", "-r", Path(sys.executable)), ("pal", "-x", tmp_path)}
-    assert "cannot enter" not in install("--user=pal").err
-    linux_host.denied.add(("pal", "-x", Path(sys.executable).parent))
-    assert f"cannot enter {Path(sys.executable).parent}." in install("--user=pal").err
+    linux_host.denied.add(("pal", "-r", tmp_path / "a.lic"))
+    assert "a.lic. No service was changed" in install("--user=pal").err
+    linux_host.denied.add(("pal", "-x", tmp_path))
+    assert f"a.lic, because it cannot enter {tmp_path}." in install("--user=pal").err
 
 
 def test_state_dir_must_be_writable_unless_systemd_creates_it(install, linux_host, tmp_path):
