@@ -179,9 +179,9 @@ def _check_permissions(user: str, required: list[Path], state_dir: Path) -> None
     """Raise PalError unless the service account can read its files and write its state."""
     if path := find_unreadable(user, required):
         closed = find_closed_parent(user, path)
-        cause = f", because it cannot enter {closed}" if closed else ""
+        cause = f" It cannot enter {closed}." if closed else ""
         raise PalError(
-            f"The account {user} cannot read {path}{cause}. No service was changed.",
+            f"The account {user} cannot read {path}.{cause} No service was changed.",
             advice="Install palserver under /opt and its files in /etc/palserver, or fix the"
             " permissions of that file and its parent directories. Then rerun this command.",
         )

@@ -1,5 +1,6 @@
 """``palserver service --install`` validates new settings, and never breaks a working service."""
 
+import os
 import re
 import socket
 import subprocess
@@ -185,7 +186,9 @@ def test_reinstall_is_refused_if_new_account_cannot_read_server_key(server, run_
     assert run_cli(*install_command, "--user=root").exit_code == 0
 
     original_unit = read_unit_file()
-    key_file.chmod(0o640)  # The installer does not change the owner of a group-readable key.
+    # The installer does not change the owner of a key that is shared with another group.
+    os.chown(key_file, 0, 12345)
+    key_file.chmod(0o640)
     exit_code, output = run_cli(*install_command, "--user=nobody")
     assert exit_code == 1
     assert f"cannot read {key_file}. No service" in output

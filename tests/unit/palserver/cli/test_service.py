@@ -138,7 +138,7 @@ def test_error_names_directory_that_account_cannot_enter(install, linux_host, tm
     linux_host.denied.add(("pal", "-r", tmp_path / "a.lic"))
     assert "a.lic. No service was changed" in install("--user=pal").err
     linux_host.denied.add(("pal", "-x", tmp_path))
-    assert f"a.lic, because it cannot enter {tmp_path}." in install("--user=pal").err
+    assert f"a.lic. It cannot enter {tmp_path}." in install("--user=pal").err
 
 
 def test_state_dir_must_be_writable_unless_systemd_creates_it(install, linux_host, tmp_path):
