@@ -38,7 +38,9 @@ _USAGE = "The arguments are: TARGET.ini [SOURCE.ini] [SERVERNAME= TLS= CAFILE= P
 _CONTROL_CHARACTER = r"[\x00-\x08\n-\x1f\x7f-\x9f\u2028\u2029]"
 _JOINED_SECRET = rf"(?i)({PROXY.key}|{ACCESS_KEY.key})\s*="
 _URL_WITH_PASSWORD = r"://[^:@]*:.*@"  # noqa: S105 - a pattern
-_PEM_CERTIFICATE = rb"(?m)^-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----[ \t\r]*$([^-]*)"
+_PEM_CERTIFICATE = rb"(?m)^-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----[^!-~\n]*$([^-]*)"
+# OpenSSL skips a byte order mark only at the start of a file, or directly after a block.
+_SKIPPED_BOM = rb"(?m)(\A|^-----END .*\n)\xef\xbb\xbf"
 _CA_FORMAT = FileFormatSpec(
     content="CA certificate", limit_bytes=SIZE_LIMIT_BYTES, error=ConfigError, save_as=""
 )
@@ -199,7 +201,7 @@ def _list_certificates(path: Path) -> set[bytes]:
     if is_der(content):
         return set(_split_der(content))
     if b"BEGIN TRUSTED CERTIFICATE" in content:  # OpenSSL then reads the file without repairs.
-        content = read_source(path, _CA_FORMAT)[0]
+        content = re.sub(_SKIPPED_BOM, rb"\1", read_source(path, _CA_FORMAT)[0])
     blocks = map(b64decode, re.findall(_PEM_CERTIFICATE, content))
     # Trust settings follow a "trusted certificate".
     return {next(_split_der(block), block) for block in blocks}

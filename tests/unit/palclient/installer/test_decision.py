@@ -3,6 +3,7 @@
 import configparser
 import random
 import ssl
+from codecs import BOM_UTF8
 
 import pytest
 import truststore
@@ -221,6 +222,30 @@ def commented_out(name):
             certificate("new"),
             False,
             id="quoted-after-trusted",
+        ),
+        pytest.param(
+            certificate("old"), BOM_UTF8 + as_trusted_certificate("new"), False, id="bom-in-input"
+        ),
+        pytest.param(
+            BOM_UTF8 + as_trusted_certificate("old"), certificate("old"), True, id="bom-in-target"
+        ),
+        pytest.param(
+            certificate("old"),
+            as_trusted_certificate("old") + BOM_UTF8 + certificate("new"),
+            False,
+            id="bom-after-block",
+        ),
+        pytest.param(
+            as_trusted_certificate("old") + b"\n" + BOM_UTF8 + certificate("new"),
+            certificate("new"),
+            False,
+            id="bom-after-empty-line",
+        ),
+        pytest.param(
+            certificate("old"),
+            as_trusted_certificate("new").replace(b"-\n", b"-\f\n"),
+            False,
+            id="invisible-character-after-label",
         ),
         pytest.param(certificate("old"), with_label(b"X509 CERTIFICATE", "new"), False, id="x509"),
         pytest.param(
