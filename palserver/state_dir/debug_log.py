@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import os
 import re
-import stat
 import sys
 import threading
 import time
@@ -49,6 +48,11 @@ class DebugLog(RotatingFileHandler):
         self.rotation_lock = threading.Lock()
         self._dropped_lines = 0
         self._last_timestamp_hour: tuple[int, ...] = ()
+        self._timestamp_line = ""
+        # The file's state after the last write. Only the file writer uses these.
+        self._written_timestamp_line = ""
+        self._written_bytes = 0
+        self._has_write_failed = False
         self._suppress_errors = ErrorSuppressor("the log")
 
     @contextmanager
@@ -110,20 +114,19 @@ class DebugLog(RotatingFileHandler):
         if self.file_writer.is_full:
             self._dropped_lines += text.count("\n")
         else:
-            self.file_writer.submit(partial(self._append, text))
+            self.file_writer.submit(partial(self._append, text, self._timestamp_line))
 
     def _report_dropped_lines(self) -> None:
         count, self._dropped_lines = self._dropped_lines, 0
         if count:
             line = f"WARNING: {count} lines were omitted because the disk was too slow."
-            self.file_writer.submit(partial(self._append, self._add_timestamps([line])))
+            text = self._add_timestamps([line])
+            self.file_writer.submit(partial(self._append, text, self._timestamp_line))
 
     def _reopen_if_moved(self) -> None:
         with suppress(OSError):
             on_disk = Path(self.baseFilename).stat()
             if self.stream and os.path.samestat(os.fstat(self.stream.fileno()), on_disk):
-                if stat.S_ISREG(on_disk.st_mode) and not on_disk.st_size:
-                    self._last_timestamp_hour = ()  # It may have been emptied, and lost its date.
                 return
         with suppress(OSError):
             old_stream = self.stream
@@ -134,18 +137,18 @@ class DebugLog(RotatingFileHandler):
 
     def _add_timestamps(self, lines: Iterable[str]) -> str:
         now = time.localtime(time.time())
-        if now[:4] != self._last_timestamp_hour:
-            self._last_timestamp_hour = now[:4]
-            lines = (f"TIMESTAMP {now.tm_mon}/{now.tm_mday}/{now.tm_year}", *lines)
         prefix = f"{now.tm_hour:02}:{now.tm_min:02}:{now.tm_sec:02} ({self._vendor}) "
-        return "".join([f"{prefix}{line}\n" for line in lines])
+        text = "".join([f"{prefix}{line}\n" for line in lines])
+        if now[:4] == self._last_timestamp_hour:
+            return text
+        self._last_timestamp_hour = now[:4]
+        self._timestamp_line = f"{prefix}TIMESTAMP {now.tm_mon}/{now.tm_mday}/{now.tm_year}\n"
+        return self._timestamp_line + text
 
-    def _append(self, text: str) -> None:
+    def _append(self, text: str, timestamp_line: str) -> None:
         with suppress(OSError):
-            # There is no stream after a rotation that failed.
-            stream = self.stream = self.stream or self._open()
-            stream.write(text)
-            is_full = os.fstat(stream.fileno()).st_size >= self.maxBytes
+            self._write_dated(text, timestamp_line)
+            is_full = self._written_bytes >= self.maxBytes
             if is_full and self.rotation_lock.acquire(blocking=False):
                 try:
                     # Windows cannot rename a file that a viewer has open, and each attempt deletes
@@ -154,6 +157,28 @@ class DebugLog(RotatingFileHandler):
                     self._rotate()
                 finally:
                     self.rotation_lock.release()
+
+    def _write_dated(self, text: str, timestamp_line: str) -> None:
+        """Write ``text``, and repeat its TIMESTAMP line if the file has lost or never got it.
+
+        Otherwise, keep-names would delete the text with the lines of an earlier day.
+        """
+        # There is no stream after a rotation that failed.
+        stream = self.stream = self.stream or self._open()
+        was_emptied = os.fstat(stream.fileno()).st_size < self._written_bytes
+        if was_emptied or timestamp_line != self._written_timestamp_line:
+            text = timestamp_line + text.removeprefix(timestamp_line)
+            if self._has_write_failed:  # It may have left half a line.
+                text = "\n" + text
+        try:
+            stream.write(text)
+        except OSError:
+            self._has_write_failed = True
+            self._written_timestamp_line = ""
+            raise
+        self._has_write_failed = False
+        self._written_timestamp_line = timestamp_line
+        self._written_bytes = os.fstat(stream.fileno()).st_size
 
     def _try_rotation(self) -> None:
         with suppress(OSError):

@@ -1,10 +1,12 @@
 """Removing old lines from the debug log and its rotated copies."""
 
+import errno
 import os
 import shutil
 import stat
 from datetime import date, timedelta
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -127,9 +129,36 @@ def test_lines_after_torn_line_are_kept(tmp_path, virtual_loop):
 def test_emptied_log_continues_with_timestamp(logs):
     logs.debug_log.write(["first"])
     logs.write({0: ""})
-    logs.debug_log.reopen()
     logs.debug_log.write(["second"])
     assert "TIMESTAMP" in logs.read()[0]
+
+
+def full_disk(debug_log):
+    write = debug_log.stream.write
+
+    def write_partially(text):
+        write(text[:12])
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    return patch.object(debug_log.stream, "write", write_partially)
+
+
+def full_backlog(debug_log):
+    return patch.object(type(debug_log.file_writer), "is_full", True)
+
+
+@pytest.mark.parametrize("fault", [full_disk, full_backlog])
+def test_new_lines_are_kept_although_their_timestamp_was_lost(logs, fault):
+    with patch("time.time", return_value=start_of_day_s(OLD_DAY)):
+        logs.debug_log.write(["olduser"])
+    with patch("time.time", return_value=start_of_day_s(FIRST_DAY)):
+        with fault(logs.debug_log):
+            logs.debug_log.write(["lost"])
+        logs.debug_log.write(["newuser"])
+        logs.debug_log.write(["lateruser"])
+    logs.trim()
+    messages = [line.partition("(acme) ")[2] for line in logs.read()[1].splitlines()]
+    assert messages == ["TIMESTAMP 3/10/2020", "newuser", "lateruser"]
 
 
 def test_rotation_discards_no_newer_line_when_all_ten_files_exist(logs):
