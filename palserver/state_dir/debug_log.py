@@ -26,6 +26,7 @@ from palserver.state_dir.stderr_writer import StderrWriter
 MAX_FILE_BYTES = 10 * 1024 * 1024
 BACKUP_COUNT = 9
 MAX_LINE_LENGTH = 2_000
+TIME_LENGTH = len("HH:MM:SS")
 
 TIMESTAMP_LINE = re.compile(r"\d\d:\d\d:\d\d \(\S*\) TIMESTAMP (\d\d?)/(\d\d?)/(\d{4})\r?\n")
 """Matches a whole line, so that a user's name cannot imitate it."""
@@ -113,7 +114,7 @@ class DebugLog(RotatingFileHandler):
         """Have ``text`` appended to the file, or count its lines if the backlog is full."""
         if self.file_writer.is_full:
             self._dropped_lines += text.count("\n")
-        else:
+        elif text:
             self.file_writer.submit(partial(self._append, text, self._timestamp_line))
 
     def _report_dropped_lines(self) -> None:
@@ -167,7 +168,9 @@ class DebugLog(RotatingFileHandler):
         stream = self.stream = self.stream or self._open()
         was_emptied = os.fstat(stream.fileno()).st_size < self._written_bytes
         if was_emptied or timestamp_line != self._written_timestamp_line:
-            text = timestamp_line + text.removeprefix(timestamp_line)
+            if not text.startswith(timestamp_line):
+                # Use the text's time, since a parser could take an earlier one for the next day.
+                text = text[:TIME_LENGTH] + timestamp_line[TIME_LENGTH:] + text
             if self._has_write_failed:  # It may have left half a line.
                 text = "\n" + text
         try:
@@ -185,6 +188,10 @@ class DebugLog(RotatingFileHandler):
             self._rotate()
 
     def _rotate(self) -> None:
+        if self.stream:
+            # On a full disk, this fails to flush. doRollover() would then keep the closed stream.
+            with suppress(OSError):
+                self.stream.close()
         self.doRollover()
         self.maxBytes = MAX_FILE_BYTES
         self._last_timestamp_hour = ()

@@ -127,10 +127,26 @@ def test_lines_after_torn_line_are_kept(tmp_path, virtual_loop):
 
 
 def test_emptied_log_continues_with_timestamp(logs):
-    logs.debug_log.write(["first"])
+    with patch("time.time", return_value=start_of_day_s(FIRST_DAY)):
+        logs.debug_log.write(["first"])
     logs.write({0: ""})
-    logs.debug_log.write(["second"])
-    assert "TIMESTAMP" in logs.read()[0]
+    with patch("time.time", return_value=start_of_day_s(FIRST_DAY) + 5):
+        logs.debug_log.write([])
+        logs.debug_log.write(["second"])
+    assert logs.read()[0] == "00:00:05 (acme) TIMESTAMP 3/10/2020\n00:00:05 (acme) second\n"
+
+
+def test_logging_continues_after_rotation_on_full_disk(logs):
+    """The failed write stays in the stream's buffer, so closing the stream fails too."""
+    logs.write({0: OLD})
+    error = OSError(errno.ENOSPC, "No space left on device")
+    with patch.object(logs.debug_log.stream.buffer.raw, "write", side_effect=error):
+        logs.debug_log.write(["lost"])
+        logs.trim()
+    logs.debug_log.reopen()
+    logs.debug_log.write(["newuser"])
+    assert list(logs.read()) == [0]
+    assert "newuser" in logs.read()[0]
 
 
 def full_disk(debug_log):
