@@ -17,7 +17,7 @@ from palserver.history.file import (
     read_rows,
 )
 from palserver.history.usage_counter import ALL_USERS, UsageRow, local_day
-from tests.support.systems import is_private
+from tests.support.systems import is_private, needs_posix
 
 NOW_S = datetime(2030, 3, 1, 12, tzinfo=UTC).timestamp()
 
@@ -50,6 +50,14 @@ def test_rows_of_failed_writes_are_stored_exactly_once_after_recovery(database, 
         database.add([make_row(counters=10)], NOW_S)
     assert not database.is_failing
     assert read_rows(tmp_path) == [make_row(counters=22)]
+
+
+@needs_posix("moving an open file")
+def test_file_that_was_moved_aside_is_created_again(database, tmp_path):
+    database.add([make_row(counters=1)], NOW_S)
+    database.path.rename(tmp_path / "damaged.db")
+    database.add([make_row(counters=10)], NOW_S)
+    assert read_rows(tmp_path) == [make_row(counters=10)]
 
 
 def test_user_row_sums_counters_and_keeps_highest_peak_across_days(database, tmp_path):
