@@ -20,6 +20,13 @@ def wait_for_quorum_loss(server):
     wait_for(lambda: server.status().get("quorum") is False, "the quorum is lost")
 
 
+def start_with_reachable_leader(triad):
+    """Start the triad, and wait out the transfer that follows if a blocked member leads first."""
+    triad.start()
+    triad.move_etcd_leader(triad.secondary)
+    time.sleep(QUIET_PERIOD_S)
+
+
 @pytest.mark.parametrize("verdict", ["drop", REJECT], ids=["dropped", "rejected"])
 def test_leader_with_blocked_etcd_ports_transfers_leadership_each_time(triad, watch, verdict):
     """An etcd leader that accepts no connections stalls its peers, so it must step down.
@@ -27,7 +34,7 @@ def test_leader_with_blocked_etcd_ports_transfers_leadership_each_time(triad, wa
     The primary is made the leader twice. Each time, one transfer must keep checkouts working.
     """
     triad.primary.filter_packets(f"{TO_ETCD_PORTS} {verdict}")
-    triad.start()
+    start_with_reachable_leader(triad)
     workload = ClientWorkload(triad)
     for _ in range(2):
         transfers = triad.count_leader_transfers()
@@ -56,7 +63,7 @@ def test_no_transfer_while_triad_has_quorum(triad, watch):
     With only the peer port blocked, servers renew their leases at the leader's client port.
     """
     triad.tertiary.filter_packets(f"tcp dport {ETCD_PORT + 1} drop")
-    triad.start()
+    start_with_reachable_leader(triad)
     transfers = triad.count_leader_transfers()
     workload = ClientWorkload(triad)
     triad.move_etcd_leader(triad.tertiary)
