@@ -2,6 +2,7 @@
 
 import asyncio
 import ctypes
+import selectors
 import sys
 
 import pytest
@@ -34,18 +35,30 @@ def skip_without_tcp_resets():
 
 
 def limit_event_loop_sleep_on_wine():
-    """Make each Proactor loop look for ready callbacks at least four times a second.
+    """Make each asyncio loop look for ready callbacks at least four times a second.
 
     Under Wine 8, the loop occasionally misses a thread's wake-up, even with a bare
     `asyncio.to_thread`. A real server's next tick recovers, but a test without timers would hang.
     """
     if IS_WINE:
-        select = asyncio.IocpProactor.select
 
-        def select_briefly(proactor, timeout=None):
-            return select(proactor, 0.25 if timeout is None else min(timeout, 0.25))
+        class PollingSelector(selectors.SelectSelector):
+            select = _limit_timeout(selectors.SelectSelector.select)
 
-        asyncio.IocpProactor.select = select_briefly
+        initialize = asyncio.SelectorEventLoop.__init__
+
+        def initialize_with_polling(loop, selector=None):
+            initialize(loop, selector or PollingSelector())
+
+        asyncio.SelectorEventLoop.__init__ = initialize_with_polling
+        asyncio.IocpProactor.select = _limit_timeout(asyncio.IocpProactor.select)
+
+
+def _limit_timeout(select):
+    def select_briefly(selector, timeout=None):
+        return select(selector, 0.25 if timeout is None else min(timeout, 0.25))
+
+    return select_briefly
 
 
 def is_private(path):
