@@ -1,5 +1,6 @@
 """The code for borrowed seats and trials is imported in time, and its import harms nothing else."""
 
+import sys
 from unittest.mock import Mock
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from palclient import Client
 from palclient.client.sources import lease_context
 from palclient.issuing import Feature, PublisherKey, issue_license
+from palclient.platforms.machine import read_machine_id
 from tests.support.fixtures.license_sources import start_one_seat_server
 from tests.support.processes.children import PythonProcess, wait_until
 
@@ -61,13 +63,16 @@ def run_in_outage(tmp_path):
 @pytest.mark.long(each_python=True)
 @pytest.mark.parametrize("source", ["borrowed", "trial"])
 def test_outage_imports_nothing(run_in_outage, source):
-    script = """
+    # Without a machine ID, as in a container, borrowed seats need `uuid`. It is not preloaded,
+    # because that would slow down every start there.
+    needs_uuid = source == "borrowed" and not read_machine_id()
+    prefix = "" if sys.platform == "linux" and not needs_uuid else "palclient"
+    script = f"""
 fallback_queue.MAX_FALLBACK_WAIT_S = 60
 loaded = set(sys.modules)
 make_suspect()
 expire()
-prefix = "" if sys.platform == "linux" else "palclient"
-print(lease.valid, [name for name in set(sys.modules) - loaded if name.startswith(prefix)])
+print(lease.valid, [name for name in set(sys.modules) - loaded if name.startswith({prefix!r})])
 """
     assert run_in_outage(script, source) == "True []"
 
