@@ -6,8 +6,7 @@ Messages never include an access key or a proxy URL, because all users can read 
 from __future__ import annotations
 
 import re
-from base64 import b64decode
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from ssl import PROTOCOL_TLS_CLIENT, SSLContext
 
@@ -28,7 +27,7 @@ from palclient.installer.decision import make_digest
 from palclient.installer.source_file import GivenValue, read_source_file
 from palclient.secrecy import MIN_SECRET_LENGTH
 from palclient.text.excerpt import format_excerpt
-from palclient.text.pem import SIZE_LIMIT_BYTES, is_der, load_ca_file, normalize_pem, read_pem
+from palclient.text.pem import SIZE_LIMIT_BYTES, load_ca_file, normalize_pem
 from palclient.text.source import FileFormatSpec, read_source
 from palclient.values import Value, field
 
@@ -38,9 +37,6 @@ _USAGE = "The arguments are: TARGET.ini [SOURCE.ini] [SERVERNAME= TLS= CAFILE= P
 _CONTROL_CHARACTER = r"[\x00-\x08\n-\x1f\x7f-\x9f\u2028\u2029]"
 _JOINED_SECRET = rf"(?i)({PROXY.key}|{ACCESS_KEY.key})\s*="
 _URL_WITH_PASSWORD = r"://[^:@]*:.*@"  # noqa: S105 - a pattern
-_PEM_CERTIFICATE = rb"(?m)^-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----[^!-~\n]*$([^-]*)"
-# OpenSSL skips a byte order mark only at the start of a file, or directly after a block.
-_SKIPPED_BOM = rb"(?m)(\A|^-----END .*\n)\xef\xbb\xbf"
 _CA_FORMAT = FileFormatSpec(
     content="CA certificate", limit_bytes=SIZE_LIMIT_BYTES, error=ConfigError, save_as=""
 )
@@ -184,35 +180,17 @@ def normalize_value(key: str, value: GivenValue) -> str:
 
 def contains_certificates(ca_file: Path, other: Path) -> bool:
     """Return whether a client can load a CA file, and it has every certificate of the other."""
+    # pip-system-certs replaces SSLContext with a subclass that cannot count certificates.
+    standard_classes = (base for base in SSLContext.__mro__ if base.__module__ == "ssl")
+    context: SSLContext = next(standard_classes, SSLContext)(PROTOCOL_TLS_CLIENT)
     try:
-        certificates = _list_certificates(ca_file)
+        load_ca_file(str(ca_file), context.load_verify_locations)
     except ConfigError:
         return False
-    return _list_certificates(other) <= certificates
-
-
-def _list_certificates(path: Path) -> set[bytes]:
-    """Return the certificates that a client loads from a CA file, as DER. Raises ConfigError.
-
-    An SSL context cannot list or count them if truststore is injected, as by pip-system-certs.
-    """
-    load_ca_file(str(path), SSLContext(PROTOCOL_TLS_CLIENT).load_verify_locations)
-    content = read_pem(str(path), "CA certificate file")
-    if is_der(content):
-        return set(_split_der(content))
-    if b"BEGIN TRUSTED CERTIFICATE" in content:  # OpenSSL then reads the file without repairs.
-        content = re.sub(_SKIPPED_BOM, rb"\1", read_source(path, _CA_FORMAT)[0])
-    blocks = map(b64decode, re.findall(_PEM_CERTIFICATE, content))
-    # Trust settings follow a "trusted certificate".
-    return {next(_split_der(block), block) for block in blocks}
-
-
-def _split_der(content: bytes) -> Iterator[bytes]:
-    while is_der(content):
-        header_size = 2 + (content[1] & 0x7F)
-        size = header_size + int.from_bytes(content[2:header_size])
-        yield content[:size]
-        content = content[size:]
+    count = context.cert_store_stats()["x509"]
+    # The store ignores duplicates, in whichever format they come.
+    load_ca_file(str(other), context.load_verify_locations)
+    return context.cert_store_stats()["x509"] == count
 
 
 def _read_certificate(path: Path) -> bytes:

@@ -52,7 +52,7 @@ class TlsTrustStore:
         self._source = source
         self._context = source if isinstance(source, ssl.SSLContext) else None
         self._any_hostname_context: ssl.SSLContext | None = None
-        # Kept for a context per handshake, which must not fail if the file becomes unreadable.
+        # Kept for a context per handshake, so that a PEM or DER file is not read again.
         self._ca_arguments: dict[str, Any] = {}
         self._loaded_at = monotonic()
         # The latest session with each server, so that new connections can skip the full handshake.

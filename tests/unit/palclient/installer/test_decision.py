@@ -198,6 +198,10 @@ def with_label(label, name):
     return certificate(name).replace(b"CERTIFICATE", label)
 
 
+# OpenSSL silently stops reading at this.
+EMPTY_BLOCK = b"-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----\n"
+
+
 def commented_out(name):
     return b"".join(b"# " + line for line in certificate(name).splitlines(keepends=True))
 
@@ -246,6 +250,12 @@ def commented_out(name):
             as_trusted_certificate("new").replace(b"-\n", b"-\f\n"),
             False,
             id="invisible-character-after-label",
+        ),
+        pytest.param(
+            certificate("old") + EMPTY_BLOCK + certificate("new"),
+            certificate("new"),
+            False,
+            id="after-empty-block",
         ),
         pytest.param(certificate("old"), with_label(b"X509 CERTIFICATE", "new"), False, id="x509"),
         pytest.param(
