@@ -94,8 +94,6 @@ class HistoryDatabase:
         rows = [*self._unwritten, *rows]
         if not rows:
             return
-        if not os.path.exists(self.path):  # noqa: PTH110 - Path.exists() may raise
-            self.close()  # Recreate the file if it was moved or deleted.
         wait_until_thawed(self.path)
         try:
             with self._db or self._open() as db:

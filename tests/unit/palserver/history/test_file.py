@@ -53,11 +53,13 @@ def test_rows_of_failed_writes_are_stored_exactly_once_after_recovery(database, 
 
 
 @needs_posix("moving an open file")
-def test_file_that_was_moved_aside_is_created_again(database, tmp_path):
+def test_file_that_was_moved_aside_and_back_keeps_its_rows(database, tmp_path):
+    """A new file in its place would leave a write-ahead log that overwrites it."""
     database.add([make_row(counters=1)], NOW_S)
-    database.path.rename(tmp_path / "damaged.db")
+    moved = database.path.rename(tmp_path / "aside.db")
     database.add([make_row(counters=10)], NOW_S)
-    assert read_rows(tmp_path) == [make_row(counters=10)]
+    moved.replace(database.path)
+    assert read_rows(tmp_path) == [make_row(counters=11)]
 
 
 def test_user_row_sums_counters_and_keeps_highest_peak_across_days(database, tmp_path):
