@@ -148,7 +148,7 @@ LITERAL_KEYS = {
         "reread served remove history events password force preview held key config port"
         " removed borrowed similar rows missing hold after_restart"
     ),
-    triad_administration: "digests first_us since until hosts host_rows",
+    triad_administration: "digests first_us since until hosts host_rows keep_names",
     collector: "id first_day rows",
     # The fake's table.log
     table_file: "lineage records adopted piece since",
@@ -189,7 +189,7 @@ STORED_NAMES = [
     # Reserved pool names and ID prefixes in the seat table
     *("guests of ", "line of ", "removed ids", "waits:", "lingers:", "suite:", "removed:"),
     # Placeholders in the usage history
-    *("(other users)", "(not licensed)"),
+    *("(other users)", "(not licensed)", "(deleted)"),
 ]
 
 # Dict keys of the latest release that only named private attributes.

@@ -37,6 +37,7 @@ RELEASES = (
     "62e85c7b",
     "92e5326c",
     "dcf14548",
+    "46dec929",
 )
 """Oldest first. The first two both report version 0.1.0, so all are named by commit."""
 
@@ -66,8 +67,15 @@ RELAY_RELEASES = RELEASES[10:]
 
 LAST_RELEASE_WITHOUT_RELAY = RELEASES[9]
 
-RELEASES_WITHOUT_NEW_FORMAT = ("0d6bccc1", "26559fef", "62e85c7b", "92e5326c", "dcf14548")
-"""Releases without stored fixtures. The last two only add to the installer's files, tested live."""
+RELEASES_WITHOUT_NEW_FORMAT = (
+    "0d6bccc1",
+    "26559fef",
+    "62e85c7b",
+    "92e5326c",
+    "dcf14548",
+    "46dec929",
+)
+"""Releases without stored fixtures. The last three only add to existing formats, tested live."""
 
 COMPARED_RELEASES = (*RELEASES[:4], LAST_RELEASE_WITHOUT_RELAY, RELEASES[-1])
 """Releases whose output is compared with the current source's, which is slow.
