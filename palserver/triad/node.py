@@ -125,8 +125,12 @@ class TriadNode(LicenseServerNode):
         # Publish the history file's ID, so that reports can detect a missing history.
         self.history.user_history.create()
         store.local = replace(store.local, history=self.history.user_history.id)
-        self.user_history = HistoryCollector(store.etcd, self.history.user_history, self.name)
-        self.host_history = HistoryCollector(store.etcd, self.history.host_history, self.name)
+        self.user_history = HistoryCollector(
+            store.etcd, self.history.user_history, self.name, self._may_upload_history
+        )
+        self.host_history = HistoryCollector(
+            store.etcd, self.history.host_history, self.name, self._may_upload_history
+        )
         self._history_backups = [*self.user_history.backups, *self.host_history.backups]
         self._last_seen_term = 0
         self._last_master_name = ""
@@ -301,6 +305,14 @@ class TriadNode(LicenseServerNode):
                 await cancel_and_wait(task)
         if not store_task.cancelled():
             store_task.result()
+
+    def _may_upload_history(self) -> bool:
+        """Whether etcd's keys are known to be this triad's. Reports count every backup there.
+
+        No table seems foreign before the first read, or while another triad rebuilds its etcd.
+        """
+        cluster = self.store.cluster
+        return bool(cluster.is_bootstrapped or cluster.peers) and not cluster.has_foreign_table
 
     def list_retention_mismatches(self) -> list[str]:
         """Return a warning for each peer that has another ``keep-names``."""

@@ -17,7 +17,7 @@ import json
 import sqlite3
 import zlib
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
@@ -48,9 +48,19 @@ WHERE day >= ? GROUP BY day
 class HistoryBackup:
     """Keeps the etcd backup of one usage history file up to date."""
 
-    def __init__(self, etcd: EtcdClient, file: HistoryDatabase, name: str) -> None:
-        """Track changes to ``file`` for a backup labeled ``name``, normally ``port@host``."""
+    def __init__(
+        self,
+        etcd: EtcdClient,
+        file: HistoryDatabase,
+        name: str,
+        may_upload: Callable[[], bool] = lambda: True,
+    ) -> None:
+        """Track changes to ``file`` for a backup labeled ``name``, normally ``port@host``.
+
+        While ``may_upload`` returns False, nothing in etcd is written or deleted.
+        """
         self._etcd = etcd
+        self._may_upload = may_upload
         self._file = file
         self._path = file.path
         self._name = name
@@ -71,7 +81,8 @@ class HistoryBackup:
         while True:
             self._changed.clear()
             written_bytes = await self.sync()
-            needs_retry = self._dirty_since is not None and not self._changed.is_set()
+            has_failed = self._dirty_since is not None and self._may_upload()
+            needs_retry = has_failed and not self._changed.is_set()
             rate_limit_s = max(MIN_SYNC_INTERVAL_S, written_bytes / MAX_BYTES_PER_S)
             await asyncio.sleep(RETRY_INTERVAL_S if needs_retry else rate_limit_s)
             try:
@@ -84,10 +95,10 @@ class HistoryBackup:
     async def sync(self) -> int:
         """Upload the changed days of the usage history to etcd, and return the bytes written.
 
-        On failure this returns 0, and the days stay dirty for the next attempt.
+        If it fails or may not upload, this returns 0, and the days stay dirty for the next attempt.
         """
         async with self._sync_lock:
-            if (since := self._dirty_since) is None:
+            if (since := self._dirty_since) is None or not self._may_upload():
                 return 0
             self._dirty_since = None
             succeeded = False

@@ -6,7 +6,7 @@ Running servers send their own history. For any other server, its backup in etcd
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from palclient.text.pacing import paced
@@ -25,8 +25,17 @@ class HistoryCollector:
         backups: The local history's backup, followed by that of its standalone snapshot, if any.
     """
 
-    def __init__(self, etcd: EtcdClient, file: HistoryDatabase, name: str) -> None:
-        """Set up the etcd backups for ``file``, the usage history of the server ``name``."""
+    def __init__(
+        self,
+        etcd: EtcdClient,
+        file: HistoryDatabase,
+        name: str,
+        may_upload: Callable[[], bool] = lambda: True,
+    ) -> None:
+        """Set up the etcd backups for ``file``, the usage history of the server ``name``.
+
+        The backups wait while ``may_upload`` returns False.
+        """
         self._etcd = etcd
         self._file = file
         # If this server ran alone before it joined the cluster, back up that older history too. It
@@ -34,9 +43,9 @@ class HistoryCollector:
         self._standalone_snapshot = HistoryDatabase(
             file.path.parent, STANDALONE_PREFIX + file.path.name
         )
-        self.backups = [HistoryBackup(etcd, file, name)]
+        self.backups = [HistoryBackup(etcd, file, name, may_upload)]
         if origin := read_origin(self._standalone_snapshot.path):
-            self.backups.append(HistoryBackup(etcd, self._standalone_snapshot, origin))
+            self.backups.append(HistoryBackup(etcd, self._standalone_snapshot, origin, may_upload))
 
     async def describe(self) -> dict[str, Any]:
         """Return the ID and the earliest day of the local usage history, for a report.
