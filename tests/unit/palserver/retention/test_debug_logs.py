@@ -75,6 +75,7 @@ def logs(request, tmp_path, virtual_loop):
         # They continue the previous file, unless their hour differs.
         ({0: UNDATED + NEW, 1: OLD}, {1: NEW}),
         ({1: UNDATED + OLD, 2: NEW}, {1: UNDATED, 2: NEW}),
+        ({1: UNDATED + NEW, 2: OLD + NEW}, {1: UNDATED + NEW, 2: NEW}),
         ({0: UNDATED, 1: log_section(OLD_DAY, hour=8)}, {0: UNDATED}),
     ],
 )
@@ -175,6 +176,15 @@ def test_new_lines_are_kept_although_their_timestamp_was_lost(logs, fault):
     logs.trim()
     messages = [line.partition("(acme) ")[2] for line in logs.read()[1].splitlines()]
     assert messages == ["TIMESTAMP 3/10/2020", "newuser", "lateruser"]
+
+
+def test_line_after_failed_write_in_same_hour_is_not_joined_to_torn_one(logs):
+    with patch("time.time", return_value=start_of_day_s(FIRST_DAY)):
+        logs.debug_log.write(["first"])
+        with full_disk(logs.debug_log):
+            logs.debug_log.write(["lost"])
+        logs.debug_log.write(["second"])
+    assert logs.read()[0].splitlines()[-1] == "00:00:00 (acme) second"
 
 
 def test_rotation_discards_no_newer_line_when_all_ten_files_exist(logs):
