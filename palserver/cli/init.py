@@ -93,9 +93,10 @@ def _find_hostid() -> str:
 
 
 def _make_directory(directory: Path) -> None:
+    # The parent comes first, because `bin/../etc` appears to be missing until `bin` exists.
+    if not directory.parent.exists() and directory.parent != directory:
+        _make_directory(directory.parent)
     if not directory.is_dir():
-        if not directory.parent.exists() and directory.parent != directory:
-            _make_directory(directory.parent)
         directory.mkdir(exist_ok=True)
         directory.chmod(0o755)  # The service account needs access regardless of the umask.
 

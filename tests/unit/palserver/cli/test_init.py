@@ -92,6 +92,18 @@ def test_service_account_can_read_settings_despite_strict_umask(run_cli):
     assert stat.S_IMODE(Path("new/palserver.ini").stat().st_mode) == 0o644
 
 
+@needs_posix("file modes")
+@pytest.mark.parametrize("path", ["bin/../etc", "bin/..", "a/b/../../etc/new"])
+def test_path_through_missing_directory_keeps_modes_of_existing_ones(run_cli, tmp_path, path):
+    existing = [tmp_path, tmp_path / "etc"]
+    for directory in existing:
+        directory.mkdir(exist_ok=True)
+        directory.chmod(0o700)
+    assert run_cli("init", path, "--name=lic1").exit_code == 0
+    assert Path(path, "palserver.ini").exists()
+    assert [stat.S_IMODE(directory.stat().st_mode) for directory in existing] == [0o700, 0o700]
+
+
 @pytest.mark.parametrize("port, message", [(0, "--port"), (27000, "request.json")])
 def test_error_names_invalid_flag_or_unwritable_file(run_cli, port, message):
     Path("request.json").mkdir()
