@@ -19,7 +19,8 @@ import shlex
 import ssl
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 
 from palclient import __version__
 from palclient.errors import ConfigError, PalError
@@ -86,10 +87,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     argv = sys.argv[1:] if argv is None else argv
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace", line_buffering=True)
-    _undo_truststore_injection()
     try:
-        arguments = _parse_args(argv)
-        arguments.execute(arguments)
+        with _suspend_truststore_injection():
+            arguments = _parse_args(argv)
+            arguments.execute(arguments)
     except ServerNotRunningError as error:
         return _report_error(error, EXIT_NO_SERVER, argv)
     except ConfigError as error:
@@ -117,15 +118,23 @@ def _is_refused_algorithm(error: Exception) -> bool:
     return is_from_cryptography and ":unsupported:" in str(error)
 
 
-def _undo_truststore_injection() -> None:
-    """Restore `ssl.SSLContext` if truststore has replaced it, as with pip-system-certs.
+@contextmanager
+def _suspend_truststore_injection() -> Iterator[None]:
+    """Restore `ssl.SSLContext` temporarily if truststore has replaced it, as with pip-system-certs.
 
     Its class is only meant for clients that trust the system's CAs. It ignores ``sslobject_class``,
     rejects clients without a certificate on Windows, and adds those CAs to the ones set for etcd.
     """
     module_name = ssl.SSLContext.__module__
-    if module_name.endswith("truststore._api"):
-        sys.modules[module_name].extract_from_ssl()
+    if not module_name.endswith("truststore._api"):
+        yield
+        return
+    truststore = sys.modules[module_name]
+    truststore.extract_from_ssl()
+    try:
+        yield
+    finally:
+        truststore.inject_into_ssl()  # A program that calls `main` still relies on it.
 
 
 def _parse_args(argv: Sequence[str]) -> argparse.Namespace:

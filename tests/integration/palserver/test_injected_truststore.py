@@ -1,22 +1,37 @@
 """The server where truststore has replaced `ssl.SSLContext`, as pip-system-certs arranges."""
 
 import ssl
+from contextlib import suppress
 
 import pytest
 import trustme
 import truststore
 
-from palclient import Client
-from palserver.cli import main
+from palclient import Client, ConfigError
+from palserver.cli import check, main
 from tests.support.processes import servers
 from tests.support.processes.children import WAIT_TIMEOUT_S
 
 
-def test_command_restores_standard_context(monkeypatch):
+@pytest.mark.parametrize("is_injected", [True, False])
+@pytest.mark.parametrize("error", [None, ConfigError("Invalid."), SystemExit(0), RuntimeError()])
+def test_injection_is_suspended_only_during_command(monkeypatch, request, is_injected, error):
     standard_class = ssl.SSLContext
-    monkeypatch.setattr(ssl, "SSLContext", truststore.SSLContext)
-    main(["no-such-command"])
-    assert ssl.SSLContext is standard_class
+    classes = []
+
+    def execute(_):
+        classes.append(ssl.SSLContext)
+        if error:
+            raise error
+
+    monkeypatch.setattr(check, "execute", execute)
+    request.addfinalizer(truststore.extract_from_ssl)
+    if is_injected:
+        truststore.inject_into_ssl()
+    with suppress(SystemExit, RuntimeError):
+        main(["check"])
+    assert classes == [standard_class]
+    assert ssl.SSLContext is (truststore.SSLContext if is_injected else standard_class)
 
 
 @pytest.mark.real
