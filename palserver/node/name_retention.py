@@ -42,6 +42,7 @@ class NameRetentionTask:
         self._agreed_days: int | None = None
         self._agreed_since = NEVER
         self._completed_day: date | None = None
+        self._completed_day_by_step: dict[str, date] = {}
         self._retry_at = LONG_AGO
         self._pass_started_at = NEVER
         self._failed_steps: list[str] = []
@@ -110,7 +111,12 @@ class NameRetentionTask:
         for name, step in self._list_file_steps(first_day).items():
             if self._get_agreed_days() != days:  # The value was corrected during the pass.
                 return
-            if not await self._try_step(name, step):
+            # Otherwise, one failing file would have every database rewritten each hour.
+            if self._completed_day_by_step.get(name) == first_day:
+                continue
+            if await self._try_step(name, step):
+                self._completed_day_by_step[name] = first_day
+            else:
                 failed_steps.append(name)
         self._failed_steps = failed_steps
         if not failed_steps:

@@ -1,6 +1,6 @@
 """Permanently delete old user names, hosts and addresses, as ``keep-names`` requests.
 
-Every step is idempotent and leaves its file valid if the process is killed, so a failed pass is
+Every step is idempotent and leaves its file valid if the process is killed, so a failed step is
 simply repeated. `palserver.node.name_retention` decides when a pass may run.
 
 Modules:

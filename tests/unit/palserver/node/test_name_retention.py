@@ -6,6 +6,7 @@ import threading
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
+from unittest.mock import Mock
 
 import pytest
 
@@ -147,6 +148,20 @@ def test_failure_of_one_file_warns_spares_others_and_is_retried_hourly(server):
     assert server.warnings("names")
     server.wait(1)
     assert not server.warnings("names")
+
+
+def test_retry_leaves_finished_files_until_first_kept_day_changes(server, monkeypatch):
+    server.start_with("keep-names = 30")
+    (server.state_dir / "single-hosts.db").write_bytes(b"damaged" * 1000)
+    server.wait(HOUR_S)
+    anonymize = Mock(wraps=name_retention.anonymize_history)
+    monkeypatch.setattr(name_retention, "anonymize_history", anonymize)
+    server.wait(HOUR_S)
+    assert [call.args[0].name for call in anonymize.call_args_list] == ["single-hosts.db"]
+    assert server.warnings("names")
+    assert server.list_ages() == [2, 30]
+    server.wait(DAY_S)
+    assert server.list_ages() == [2]
 
 
 def test_removing_setting_clears_warning(server):
