@@ -29,6 +29,9 @@ MAX_BUFFERED_EVENTS = 20_000
 
 EVENT_WRITE_ALERT = Alert(kind="history", text="Audit events cannot be written; see the log.")
 
+# Moving a database that is open, or without its write-ahead log, loses events.
+_MOVE_ADVICE = "stop the server first, and then move it elsewhere with its -wal and -shm files."
+
 log = logging.getLogger("palserver")
 
 
@@ -134,11 +137,11 @@ class EventLog:
         was_failing = self.is_failing
         self.is_failing = True
         if not was_failing:
-            advice = "Free up disk space. If the file is corrupt, move it elsewhere."
+            advice = f"Free up disk space. If the file is corrupt, {_MOVE_ADVICE}"
             path = self._database.path
             advice = explain_unwritable(path.parent, f"{path.name}*") or advice
             if isinstance(error, sqlite3.NotSupportedError):
-                advice = "Reinstall the newer version, or move the file elsewhere."
+                advice = f"Reinstall the newer version. To replace the file, {_MOVE_ADVICE}"
             reason = getattr(error, "strerror", error)
             log.warning("Cannot write %s: %s. %s", path, reason, advice)
 

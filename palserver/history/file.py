@@ -59,9 +59,9 @@ SELECT max(day), feature, user, max(peak), 0, sum(seat_s), sum(checkouts), sum(d
 FROM days WHERE day BETWEEN :since AND :until AND user != :all GROUP BY feature, user
 """
 
-_NEWER_SCHEMA_ADVICE = (
-    "Reinstall the newer release, or move the history.* files aside to start a new history."
-)
+# Moving a database that is open, or without its write-ahead log, loses usage.
+_MOVE_ADVICE = "stop the server first, and then move it aside with its -wal and -shm files."
+_NEWER_SCHEMA_ADVICE = f"Reinstall the newer release. To replace the file, {_MOVE_ADVICE}"
 
 log = logging.getLogger("palserver")
 
@@ -104,7 +104,7 @@ class HistoryDatabase:
             self.on_add(min(row.day for row in rows))
         except (OSError, sqlite3.Error) as error:
             if not self.is_failing:
-                advice = "Free up disk space. If the file is damaged, move it aside."
+                advice = f"Free up disk space. If the file is damaged, {_MOVE_ADVICE}"
                 advice = _write_error_advice(error, self.path) or advice
                 log.warning("Cannot write %s: %s. %s", self.path, error, advice)
             self._unwritten = rows[-MAX_UNWRITTEN_ROWS:]

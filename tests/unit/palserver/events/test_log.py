@@ -137,6 +137,8 @@ def test_query_warns_only_while_writes_fail(event_log, caplog, error, advice):
         (warning,) = read_log(event_log)["missing"]
     assert "lic1" in warning
     assert advice in caplog.text
+    assert "stop the server first" in caplog.text
+    assert "-wal and -shm" in caplog.text
 
     result = read_log(event_log)
     assert result["missing"] == []

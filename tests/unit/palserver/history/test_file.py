@@ -137,7 +137,8 @@ def test_damaged_file_warns_once_and_newest_rows_go_to_its_replacement(
     for user in ("ann", "bob", "cat"):
         database.add([make_row(user=user)], NOW_S)
     (warning,) = caplog.messages
-    assert "is damaged" in warning
+    assert "is damaged, stop the server first" in warning
+    assert "-wal and -shm" in warning
 
     database.path.unlink()
     database.add([], NOW_S)
@@ -149,5 +150,7 @@ def test_file_from_newer_release_is_neither_written_nor_read(database, tmp_path,
         db.execute(f"PRAGMA user_version = {SCHEMA_VERSION + 1}")
     database.add([make_row()], NOW_S)
     assert "Reinstall" in caplog.text
+    assert "stop the server first" in caplog.text
+    assert "-wal and -shm" in caplog.text
     with pytest.raises(ConfigError, match="Reinstall"):
         read_rows(tmp_path)
