@@ -26,11 +26,18 @@ _is_ipv4_pattern = re.compile(rf"(?=.*\*){_NUMBER}(?:\.{_NUMBER}){{0,3}}").fullm
 
 
 def check_name(
-    kind: str, token: Token, groups: Container[RuleTarget], log: DiagnosticLog, *, is_utf8: bool
+    kind: str,
+    token: Token,
+    groups: Container[RuleTarget],
+    log: DiagnosticLog,
+    *,
+    is_utf8: bool,
+    has_short_form: bool,
 ) -> None:
     """Warn if a USER, HOST, DISPLAY or INTERNET name is unlikely to match any client.
 
     ``groups`` is used to detect ``USER staff`` where ``GROUP staff`` was intended.
+    ``has_short_form`` says that the name is also listed without its domain, with the same effect.
     """
     name = token.text
     excerpt = format_excerpt(name)
@@ -53,7 +60,9 @@ def check_name(
     elif kind == "USER" and ("\\" in name or "@" in name):
         # Such a name can still match a Linux account from a directory service.
         message = f"{excerpt} will not match Windows clients, which omit the account's domain."
-        account = name.rpartition("\\")[2].partition("@")[0]
+        account = strip_domain(name)
+        if has_short_form and account.strip("*"):
+            return
         # A bare * would match everyone.
         addition = (
             f"the account name without the domain, as in {format_excerpt(account)}"
@@ -65,6 +74,11 @@ def check_name(
             f" and add {addition}. For RESERVE and MAX, put them into one GROUP."
         )
         log.warning(token, message, advice)
+
+
+def strip_domain(name: str) -> str:
+    """Return a user name as Windows clients send it, such as ``kit`` for ``kit@firm.example``."""
+    return name.rpartition("\\")[2].partition("@")[0]
 
 
 def can_never_match(kind: str, name: str) -> bool:

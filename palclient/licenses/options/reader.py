@@ -17,7 +17,7 @@ from palclient.licenses.file.lexer import LogicalLine, read_decoded, read_logica
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.packages import iter_entitlements
 from palclient.licenses.options.joined_lines import JoinedLineDetector
-from palclient.licenses.options.lint import check_name
+from palclient.licenses.options.lint import check_name, strip_domain
 from palclient.licenses.options.names import GROUP_TYPES, ClientNameMatcher, RuleTarget
 from palclient.licenses.overlapping_orders import count_licensed_seats
 from palclient.licenses.versions import version_key
@@ -242,7 +242,7 @@ def read_options_file(source: FileSource) -> OptionsFile:
     groups: dict[RuleTarget, list[LogicalLine]] = {}
     rules: list[tuple[LogicalLine, OptionRule]] = []
     others: list[OtherOption] = []
-    fields_by_line: list[dict[str, Token]] = []
+    fields_by_line: list[tuple[LogicalLine, dict[str, Token]]] = []
     ignores_group_case = False
     for token in _get_joined_line_detector().find(text):
         advice = "Put each option on its own line. To disable one, put # directly before it."
@@ -257,7 +257,7 @@ def read_options_file(source: FileSource) -> OptionsFile:
             continue
         rule = _build_rule(line, fields) if keyword in _RULE_SYNTAX else None
         if not (rule and rule.limits_each):  # ALL_USERS and ALL_GROUPS are not real names.
-            fields_by_line.append(fields)
+            fields_by_line.append((line, fields))
         if rule:
             rules.append((line, rule))
         elif keyword == "GROUPCASEINSENSITIVE":
@@ -270,8 +270,8 @@ def read_options_file(source: FileSource) -> OptionsFile:
             others.append(
                 OtherOption(keyword=keyword, arguments=arguments, line=line.tokens[0].line)
             )
-    _check_group_references(fields_by_line, groups, log)
-    _check_names(fields_by_line, groups, log, is_utf8=is_utf8)
+    _check_group_references((fields for _, fields in fields_by_line), groups, log)
+    _check_names(fields_by_line, groups, log, is_utf8=is_utf8, ignores_case=ignores_group_case)
     _check_conflicts(rules, log)
     return OptionsFile(
         groups=tuple(_build_group(kind, name, lines) for (kind, name), lines in groups.items()),
@@ -344,27 +344,46 @@ def _build_group(kind: str, name: str, lines: Sequence[LogicalLine]) -> OptionGr
 
 
 def _check_names(
-    fields_by_line: Iterable[dict[str, Token]],
+    fields_by_line: Iterable[tuple[LogicalLine, dict[str, Token]]],
     groups: dict[RuleTarget, list[LogicalLine]],
     log: DiagnosticLog,
     *,
     is_utf8: bool,
+    ignores_case: bool,
 ) -> None:
     """Warn about names in rules and group definitions that are unlikely to match any client."""
     names = [
-        (fields["TYPE"].upper, fields["NAME"]) for fields in fields_by_line if "TYPE" in fields
+        (fields["TYPE"].upper, fields["NAME"], _get_effect(line, fields))
+        for line, fields in paced(fields_by_line)
+        if "TYPE" in fields
     ]
     # Using a group's name as a user or host is a mistake, unless a member has the same name.
     unambiguous_groups = set(groups)
     for (group_kind, group_name), lines in groups.items():
         members = [token for line in lines for token in line.tokens[2:]]
         member_kind = "USER" if group_kind == "GROUP" else "HOST"
-        names += [(member_kind, member) for member in members]
+        names += [(member_kind, member, (group_kind, group_name)) for member in members]
         if any(member.text == group_name for member in members):
             unambiguous_groups.remove((group_kind, group_name))
-    for kind, token in paced(names):
+
+    def make_key(effect: tuple[object, ...], name: str) -> tuple[object, ...]:
+        return effect, name.lower() if ignores_case and effect[0] == "GROUP" else name
+
+    users = {make_key(effect, token.text) for kind, token, effect in paced(names) if kind == "USER"}
+    for kind, token, effect in paced(names):
         if kind not in {*GROUP_TYPES, "PROJECT"} and not log.has_error([token]):
-            check_name(kind, token, unambiguous_groups, log, is_utf8=is_utf8)
+            has_short_form = make_key(effect, strip_domain(token.text)) in users
+            check_name(
+                kind, token, unambiguous_groups, log, is_utf8=is_utf8, has_short_form=has_short_form
+            )
+
+
+def _get_effect(line: LogicalLine, fields: dict[str, Token]) -> tuple[object, ...]:
+    """Return a key that is equal for lines that act like one rule with several names."""
+    if "COUNT" in fields:  # Each RESERVE or MAX line has its own seats.
+        return line.keyword, line.tokens[0].line
+    subject = fields.get("FEATURE") or fields.get("ENTITLEMENT")
+    return line.keyword, *_split_qualifier(subject.text if subject else None)
 
 
 def _format_usage(keyword: str) -> str:

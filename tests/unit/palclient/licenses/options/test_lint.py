@@ -3,6 +3,7 @@
 import pytest
 
 from palclient import cli
+from palclient.licenses.options.reader import read_options_file
 
 
 def make_license(*vendor_lines):
@@ -80,3 +81,31 @@ def test_user_name_with_domain_gets_warning(lint, rules):
 def test_wildcard_with_domain_is_not_advised_to_become_bare_wildcard(lint):
     output = lint({"main.lic": make_license("a"), "a.opt": "INCLUDEALL USER *@firm.example\n"})
     assert "add each account's name" in output
+
+
+@pytest.mark.parametrize(
+    "rules, has_warning",
+    [
+        ("EXCLUDE A USER kit@firm.example\nEXCLUDE A USER kit", False),
+        ('includeall user kit\nINCLUDEALL USER "FIRM\\kit"', False),
+        ('INCLUDE A:VERSION=2 USER FIRM\\kit\nINCLUDE "A VERSION=2" USER kit', False),
+        ("GROUP g kit@firm.example ann\nGROUP g kit\nMAX 1 A GROUP g", False),
+        ("GROUP g FIRM\\Kit kit\nGROUPCASEINSENSITIVE ON", False),
+        ("GROUP g FIRM\\Kit kit", True),
+        ("GROUPCASEINSENSITIVE ON\nEXCLUDEALL USER FIRM\\Kit\nEXCLUDEALL USER kit", True),
+        ("EXCLUDE A USER kit@firm.example\nEXCLUDE A USER ann", True),
+        ("EXCLUDE A USER kit@firm.example\nEXCLUDE A HOST kit", True),
+        ("EXCLUDE A USER kit@firm.example\nEXCLUDE B USER kit", True),
+        ("EXCLUDE A USER kit@firm.example\nEXCLUDE A:VERSION=2 USER kit", True),
+        ("EXCLUDE A USER kit@firm.example\nINCLUDE A USER kit", True),
+        ("EXCLUDE A USER kit@firm.example\nEXCLUDE_BORROW A USER kit", True),
+        ("GROUP g kit@firm.example\nGROUP h kit", True),
+        ("RESERVE 1 A USER kit@firm.example\nRESERVE 1 A USER kit", True),
+        ("MAX 1 A USER kit@firm.example\nMAX 1 A USER kit", True),
+        ("EXCLUDE A USER *@firm.example\nEXCLUDE A USER *", True),
+    ],
+)
+def test_domain_warning_ends_once_short_name_has_same_effect(rules, has_warning):
+    messages = [problem.message for problem in read_options_file(rules.encode()).problems]
+    assert len(messages) == has_warning
+    assert all("will not match Windows clients" in message for message in messages)
