@@ -70,8 +70,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add(
         "--listen",
         metavar="ADDRESS",
-        help="listen on HOST or HOST:PORT; use 0.0.0.0 or :: for all addresses (default: from the "
-        "SERVER line)",
+        help="listen on HOST or HOST:PORT; use 0.0.0.0 for all IPv4 addresses, or :: or [::]:PORT "
+        "for all IPv4 and IPv6 addresses (default: from the SERVER line)",
     )
     add(
         "--ttl",
@@ -237,10 +237,12 @@ def _merge_settings(base: Mapping[str, Any], overrides: Mapping[str, Any]) -> di
     return {name: value for name, value in base.items() if name not in dropped} | {**overrides}
 
 
-def _read_settings_file(cli_values: Mapping[str, Any]) -> dict[str, Any]:
-    return (
-        settings_file.read(cli_values["config"], build_parser()) if "config" in cli_values else {}
-    )
+def _read_settings_file(
+    cli_values: Mapping[str, Any], warnings: list[str] | None = None
+) -> dict[str, Any]:
+    if "config" not in cli_values:
+        return {}
+    return settings_file.read(cli_values["config"], build_parser(), warnings)
 
 
 def read_explicit_settings(arguments: argparse.Namespace) -> dict[str, Any]:
@@ -272,7 +274,8 @@ def _resolve_settings(
             cli_values = {k: v for k, v in cli_values.items() if k == "state_dir"}
             overridden = ()
         cli_values = _merge_settings(cli_values, extra_values)
-    file_values = _read_settings_file(cli_values)
+    file_warnings: list[str] = []
+    file_values = _read_settings_file(cli_values, file_warnings)
     values = _merge_settings(file_values, cli_values)
     if values.get("etcd"):
         if "config" in cli_values and "etcd_program" in cli_values:
@@ -299,7 +302,7 @@ def _resolve_settings(
         license=first_license,
         more_licenses=tuple(more_licenses),
         overridden=overridden,
-        origin=SettingsOrigin(cli_values.keys(), ignored_keys, reload),
+        origin=SettingsOrigin(cli_values.keys(), ignored_keys, reload, file_warnings),
     )
 
 

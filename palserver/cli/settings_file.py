@@ -10,7 +10,7 @@ import difflib
 import os
 import re
 import textwrap
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -56,15 +56,19 @@ def get_actions_by_key(parser: argparse.ArgumentParser) -> dict[str, argparse.Ac
     return {action.option_strings[-1].removeprefix("--"): action for action in actions}
 
 
-def read(path: Path, parser: argparse.ArgumentParser) -> dict[str, Any]:
+def read(
+    path: Path, parser: argparse.ArgumentParser, warnings: list[str] | None = None
+) -> dict[str, Any]:
     """Parse a settings file into the values that the equivalent flags would produce.
 
-    Does blocking I/O. Raises ConfigError, with the line number, for an invalid setting.
+    Appends to ``warnings`` for each misplaced key that is ignored. Does blocking I/O. Raises
+    ConfigError, with the line number, for an invalid setting.
     """
+    lines = _skip_comments(_read_lines(path))
     actions = get_actions_by_key(parser)
     line_by_key = dict[str, int]()
     values: dict[str, Any] = {}
-    for line, key, text in _parse_lines(path, actions):
+    for line, key, text in _parse_lines(path, lines, actions):
         action = actions[key]
         try:
             value = _parse_value(action, text, path.parent)
@@ -84,10 +88,36 @@ def read(path: Path, parser: argparse.ArgumentParser) -> dict[str, Any]:
         raise make_line_error(
             str(path), line, "with-etcd and etcd are mutually exclusive", "Remove one."
         )
+    if warnings is not None:
+        warnings += _check_misplaced_keys(path, lines, line_by_key)
     return values
 
 
-def _parse_lines(path: Path, actions: Mapping[str, argparse.Action]) -> Iterator[_SettingLine]:
+def _check_misplaced_keys(
+    path: Path, lines: Iterable[tuple[int, str]], section_keys: Container[str]
+) -> Iterator[str]:
+    """Yield a warning for each of `_NEWER_KEYS` that is above every section.
+
+    Earlier releases ignored such a line. Rejecting it would stop a server after an upgrade, and
+    applying it could delete names that the site has kept so far.
+    """
+    for number, line in lines:
+        if _match_section(line.strip()):
+            return
+        key = re.split(r"[\s=:]", line.strip().removeprefix("--"))[0].lower().replace("_", "-")
+        if key not in _NEWER_KEYS:
+            continue
+        advice = f"Move it below the line [{SECTION}]."
+        if key in section_keys:
+            advice = f"Delete this line, because [{SECTION}] also sets {key}."
+        elif key == "keep-names":
+            advice += " Moving it starts the permanent deletion of old names."
+        yield f"{key} in {path}, line {number}, has no effect because it is in no section. {advice}"
+
+
+def _parse_lines(
+    path: Path, lines: Iterable[tuple[int, str]], actions: Mapping[str, argparse.Action]
+) -> Iterator[_SettingLine]:
     """Yield the settings in the ``[palserver]`` section. Raises ConfigError.
 
     Errors never quote a whole line, because it may contain a secret.
@@ -96,7 +126,7 @@ def _parse_lines(path: Path, actions: Mapping[str, argparse.Action]) -> Iterator
     section = ""
     previous_key = ""
     has_section = False
-    for number, raw_line in _skip_comments(_read_lines(path)):
+    for number, raw_line in lines:
         line = raw_line.strip()
         if header := _match_section(line):
             section = header[1].strip().lower()

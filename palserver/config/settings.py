@@ -43,11 +43,13 @@ class SettingsOrigin(NamedTuple):
         overridden_keys: The INI keys that the command line overrides with a different value.
         reload: Reloads the settings file. Takes extra command-line arguments, which override the
             original ones. Blocks, and raises ConfigError.
+        file_warnings: The warnings about misplaced keys in the settings file.
     """
 
     flags: Collection[str]
     overridden_keys: Sequence[str]
     reload: Callable[[Sequence[str]], Settings]
+    file_warnings: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,16 +115,19 @@ class Settings:
 
     @property
     def override_warnings(self) -> list[str]:
-        """A warning for each key in the settings file that the command line overrides.
+        """A warning for each key in the settings file that is misplaced, or that a flag overrides.
 
         ``state-dir`` is skipped, because `lint_state_dir` has a more specific warning.
         """
-        return [
+        if not self.origin:
+            return []
+        overrides = [
             f"{key} in {self.config} has no effect because a command-line flag overrides it."
             " For a service, rerun `palserver service --install` without that flag."
-            for key in (self.origin.overridden_keys if self.origin else ())
+            for key in self.origin.overridden_keys
             if key != "state-dir"
         ]
+        return [*self.origin.file_warnings, *overrides]
 
     def is_controlled_by_ini(self, key: str) -> bool:
         """Return whether there is a settings file, and no flag overrides its ``key``."""

@@ -152,6 +152,51 @@ def test_newer_key_in_section_of_another_program_is_still_ignored(settings_path)
     settings = settings_from_flags("--config", settings_path)
     assert not settings.no_relay
     assert settings.no_step_aside
+    assert settings.override_warnings == []
+
+
+@pytest.mark.parametrize(
+    "line, key",
+    [
+        ("keep-names = 30", "keep-names"),
+        ("  --Keep_Names 30", "keep-names"),
+        ("no-relay  # for the firewall", "no-relay"),
+        ("no_step_aside: yes", "no-step-aside"),
+    ],
+)
+def test_newer_key_above_every_section_is_ignored_with_warning(settings_path, line, key):
+    settings_path.write_text(f"#no-relay\n{line}\nowner = it\n[mail]\n[palserver]\nlicense = .\n")
+    settings = settings_from_flags("--config", settings_path)
+    assert not getattr(settings, key.replace("-", "_"))
+    (warning,) = settings.override_warnings
+    assert warning.startswith(f"{key} in {settings_path}, line 2, has no effect")
+    assert "Move it below the line [palserver]." in warning
+    assert ("permanent deletion" in warning) == (key == "keep-names")
+
+
+@pytest.mark.parametrize(
+    "lines", [("keep-names = 3", "keep_names = 90"), ("no-relay", "no-relay=0")]
+)
+def test_misplaced_key_is_to_be_deleted_if_section_also_sets_it(settings_path, lines):
+    settings_path.write_text("{}\n[palserver]\nlicense = .\n{}\n".format(*lines))
+    (warning,) = settings_from_flags("--config", settings_path).override_warnings
+    assert "Delete this line" in warning
+    assert "Mov" not in warning
+
+
+def test_check_reread_and_log_warn_about_misplaced_key_until_it_is_removed(
+    running_server, run_cli, settings_path
+):
+    settings_path.write_text("keep-names = 30\n" + settings_path.read_text())
+    for command in ("check", "reread"):
+        result = run_cli(command)
+        assert result.exit_code == 0
+        assert "line 1, has no effect" in result.out + result.err
+    assert "line 1, has no effect" in running_server.read_debug_log()
+    assert running_server.node.settings.keep_names is None
+
+    write_settings(settings_path)
+    assert running_server.run(running_server.admin.reread())["warnings"] == []
 
 
 def test_second_init_keeps_edited_settings_file(settings_path):
