@@ -124,7 +124,7 @@ PORTS = CheckDefinition(
         "refused": _failure(
             "The host is up, but nothing is listening on this port. Start the license server"
             " there, or correct the port. If it is already running, check its log to see whether"
-            " it is listening on a loopback address only."
+            " it is listening only on a loopback address, or only on IPv4."
         ),
         "no-connection": _failure(
             "Check that the host is up and that no firewall is blocking this port."

@@ -14,10 +14,12 @@ from palclient.errors import PalError
 from palclient.platforms.ownership import get_current_account
 from palserver.config.settings import Settings
 
-# Text in backticks is a command and is left alone. A value is a placeholder, a number or a role.
+# Text in backticks is a command and is left alone. A value is a placeholder, a number, an address
+# or a role.
 _FLAG = re.compile(
     r"`[^`]*`|(?<![^\s(])--(?P<key>[a-z][a-z-]*)"
-    r"(?: (?P<value>[A-Z]{3,}(?:,[A-Z]+)*\b|\d+(?:\.\d+)*|primary|secondary|tertiary))?"
+    r"(?: (?P<value>[A-Z]{3,}(?:,[A-Z]+)*\b|\d+(?:\.\d+)*|::|\[::\]:\d+"
+    r"|primary|secondary|tertiary))?"
 )
 
 

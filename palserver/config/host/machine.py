@@ -135,12 +135,15 @@ def _format_listen_advice(listen: str | None) -> str:
     if not listen:
         return (
             "Correct the host name on the SERVER line (this does not invalidate the signature), or"
-            " set --listen 0.0.0.0 to listen on all addresses."
+            " set --listen 0.0.0.0 to listen on all IPv4 addresses."
         )
     # If the user gave a bare port or port@host by mistake, use that port in the example.
     match = re.fullmatch(r"[*:]*([0-9]{1,5})(?:@.*)?", listen)
     example = f"0.0.0.0:{match[1]}" if match else "0.0.0.0"  # noqa: S104
-    return f"The value of --listen must be HOST or HOST:PORT, such as {example} for all addresses."
+    return (
+        f"The value of --listen must be HOST or HOST:PORT, such as {example} for all IPv4"
+        " addresses."
+    )
 
 
 def check_loopback_only(
@@ -166,6 +169,13 @@ def choose_wildcard_address(server: ServerLine) -> str | None:
     """Return ``0.0.0.0`` if the host unintentionally resolves only to loopback, otherwise None."""
     addresses = resolve_local_addresses(get_server_host(server))
     return "0.0.0.0" if addresses and check_loopback_only(server, None, addresses) else None  # noqa: S104
+
+
+def describe_ipv4_only(listen: str | None) -> str:
+    """Return the log line of a server on ``0.0.0.0``. Its advice keeps any port in ``listen``."""
+    _, port = split_host_port(listen or "")
+    value = f"[::]:{port}" if port else "::"
+    return f"Listening only on IPv4. To accept connections over IPv6 too, use --listen {value}"
 
 
 def open_listeners(
