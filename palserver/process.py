@@ -296,7 +296,7 @@ async def _listen_on_new_addresses(
 
 
 def _log_startup(node: LicenseServerNode, sockets: Sequence[socket.socket]) -> None:
-    """Log the listening addresses, with a hint if they are all loopback addresses."""
+    """Log the listening addresses, with a hint if they leave out other machines or IPv6."""
     addresses = [sock.getsockname()[:2] for sock in sockets]
     log.info(
         "%s %s %s (%s, ttl %g s). State folder: %s",
@@ -312,6 +312,9 @@ def _log_startup(node: LicenseServerNode, sockets: Sequence[socket.socket]) -> N
         log.info(
             "Listening only on loopback. To accept connections from other machines, use %s", setting
         )
+    elif [host for host, _ in addresses] == ["0.0.0.0"]:  # noqa: S104
+        hint = machine.describe_ipv4_only(node.settings.listen)
+        log.info("%s", replace_flags_with_ini_keys(hint, node.settings))
 
 
 def _new_loop() -> asyncio.AbstractEventLoop:

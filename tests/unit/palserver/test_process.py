@@ -43,6 +43,7 @@ from palserver.triad.replication.local_copy import LocalSeatTableCopy
 from palserver.web.listener import WebServer
 from tests.support.old_names import files_naming, store_day
 from tests.support.processes.children import WAIT_TIMEOUT_S
+from tests.support.simulated.configured_server import settings_from_flags, write_settings
 from tests.support.systems import needs_posix
 
 TRANSPORT_CLOSED_ERROR = (
@@ -175,6 +176,26 @@ def test_startup_warns_about_loopback_address_and_shadowed_port(server, monkeypa
     assert server.node.alerts_by_source["port"]
     assert "only on loopback" in server.read_log()
     assert "(no TLS" in server.read_log()
+
+
+@pytest.mark.parametrize(
+    "line, flags, advice",
+    [
+        ("listen = 0.0.0.0", [], "listen = :: in palserver.ini"),
+        ("listen = 0.0.0.0:28000", [], "listen = [::]:28000 in palserver.ini"),
+        ("", ["--listen=0.0.0.0"], "--listen ::"),
+        ("listen = ::", [], None),
+        ("listen = 192.0.2.7", [], None),
+    ],
+)
+def test_startup_on_all_ipv4_addresses_says_how_to_add_ipv6(tmp_path, caplog, line, flags, advice):
+    ini = write_settings(tmp_path / "palserver.ini", line)
+    node = Mock(settings=settings_from_flags("--config", ini, *flags), config=Mock(ttl_s=120))
+    address, _ = machine.split_host_port(node.settings.listen)
+    with caplog.at_level("INFO", "palserver"):
+        process._log_startup(node, [Mock(getsockname=lambda: (address, 28000))])
+    hints = [text.partition(", use ")[2] for text in caplog.messages if "only on IPv4" in text]
+    assert hints == ([advice] if advice else [])
 
 
 def test_new_address_clears_loopback_warning(server, monkeypatch):
