@@ -42,6 +42,7 @@ from palserver.model.seats import (
     first_fencing_token,
 )
 from palserver.store.base import MasterTerm, SeatStore
+from palserver.task_errors import TaskErrorLog
 
 LICENSE_GRACE_PERIOD_S = 24 * timing.HOUR_S
 """How long held seats can still be renewed after their license expires."""
@@ -110,6 +111,7 @@ class MasterRequestProcessor:
         self._is_stepping_down = False
         self._expiry_timer: asyncio.Handle | None = None
         self._expiry_deadline = timing.NEVER
+        self._errors = TaskErrorLog()
         self._counted_ahead: tuple[HeldSeatCounts, Sequence[Record]] | None = None
         self._table.set_features(config.features)
         self._table.advance_fencing_token(first_fencing_token(term.number))
@@ -231,6 +233,7 @@ class MasterRequestProcessor:
             # The timer is overdue: event loop timers pause while the machine is suspended.
             self._expiry_timer.cancel()
             self._expire_leases()
+        self._schedule_expiry()  # An error may have left no timer.
         retention_s = timing.with_drift_margin_s(max(config.ttl_s, timing.MIN_TOMBSTONE_LIFETIME_S))
         self._table.prune_tombstones(before=clock.elapsed_s() - retention_s)
 
@@ -367,7 +370,13 @@ class MasterRequestProcessor:
             if self._expiry_timer is not None:
                 self._expiry_timer.cancel()
             self._expiry_deadline = due
-            self._expiry_timer = self._loop.call_later(due - clock.elapsed_s(), self._expire_leases)
+            self._expiry_timer = self._loop.call_later(due - clock.elapsed_s(), self._on_expiry_due)
+
+    def _on_expiry_due(self) -> None:
+        try:
+            self._expire_leases()
+        except Exception as error:  # noqa: BLE001 - the next request or tick sets a new timer
+            self._errors.report("expiring leases", error)
 
     def _expire_leases(self) -> None:
         self._expiry_deadline = timing.NEVER

@@ -21,6 +21,7 @@ from palserver.model.seats import Record, SeatTable
 from palserver.store.base import ClusterView, MasterTerm, StoreError
 from palserver.store.executor import CommitExecutor
 from palserver.store.seat_file import SeatDatabase
+from palserver.task_errors import TaskErrorLog
 
 RETRY_INTERVAL_S = 1.0
 
@@ -55,6 +56,7 @@ class SqliteStore:
         self._running_retry: asyncio.Future[None] | None = None
         # Not the default executor, which other work fills while the disk is stalled.
         self._executor = CommitExecutor()
+        self._errors = TaskErrorLog()
 
     async def become_master(self, features: Mapping[str, int]) -> MasterTerm:
         """Load the seat table and start serving, read-only if the disk is currently unwritable."""
@@ -141,7 +143,12 @@ class SqliteStore:
         if self._running_retry is None:  # The store is closing.
             return
         self._running_retry = None
-        if self._begin_term(retry.result):
+        try:
+            is_writable = self._begin_term(retry.result)
+        except Exception as error:  # noqa: BLE001 - the store would stay read-only
+            self._errors.report("retrying a write to the disk", error)
+            is_writable = False
+        if is_writable:
             log.info("%s is writable again.", self._database.path)
             self._is_master = False
             self.on_change()

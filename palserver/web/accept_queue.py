@@ -86,5 +86,9 @@ class TlsAcceptQueue:
         return len(self._admitted) < HANDSHAKE_SLOTS
 
     def _take_slot(self, sock: socket.socket, address: str) -> None:
-        self._admitted[address] += 1
-        self._admit(sock, address)
+        try:
+            self._admit(sock, address)
+        except Exception:
+            sock.close()
+            raise
+        self._admitted[address] += 1  # Not earlier, since a failed socket never releases its slot.

@@ -224,8 +224,9 @@ class FairQueue(Generic[Ticket]):
         _, _, bucket = heap[0]
         queue = bucket.queue
         cost_s = 0.0
-        while queue:
-            arrived_at, ticket = queue.popleft()
+        is_admitted = False
+        while queue and not is_admitted:
+            arrived_at, ticket = queue[0]
             if bucket.priority in _REJECTABLE and arrived_at < now - MAX_WAIT_S:
                 self._resolve(ticket, False)  # Reject.
             elif self._is_stale(ticket):
@@ -234,7 +235,8 @@ class FairQueue(Generic[Ticket]):
             else:
                 cost_s += self._charge(bucket, now)
                 self._resolve(ticket, True)  # Admit.
-                break
+                is_admitted = True
+            queue.popleft()  # Not earlier, or an error could leave an empty bucket in the heap.
         # Charging changed the bucket's sort key, so reinsert it.
         heappop(heap)
         if queue:

@@ -16,6 +16,7 @@ from collections import OrderedDict
 from collections.abc import Sequence
 from contextlib import suppress
 from email.utils import formatdate
+from functools import partial
 
 from uvicorn import Config
 from uvicorn.server import ServerState
@@ -23,6 +24,7 @@ from uvicorn.server import ServerState
 from palserver.config.message_context import replace_flags_with_ini_keys
 from palserver.node.node import LicenseServerNode
 from palserver.state_dir.admin_channel import CommandHandler
+from palserver.task_errors import TaskErrorLog
 from palserver.web import connections, handshakes
 from palserver.web.accept_queue import TlsAcceptQueue
 from palserver.web.app import create_app
@@ -107,6 +109,7 @@ class WebServer:
         self._transient: OrderedDict[ClientConnection, float] = OrderedDict()
         self._open_tasks: dict[ClientConnection, asyncio.Task[None]] = {}
         self._accept_tasks: list[asyncio.Task[None]] = []
+        self._errors = TaskErrorLog()
         self._has_warned_full = False
         self._reconnect_estimator = ReconnectTimeEstimator()
         self._garbage_limiter = GarbageCollectionLimiter(node.wait_for_lease_renewal)
@@ -221,20 +224,26 @@ class WebServer:
     # --- new connections --------------------------------------------------------------------------
 
     async def _accept_loop(self, listener: socket.socket) -> None:
+        """Keep a port open until cancelled."""
+        accept = partial(self._accept_connections, listener)
+        with listener:
+            # With a longer delay, one client that causes errors would lock out the others.
+            await self._errors.keep_running("accepting connections", accept, RETRY_INTERVAL_S)
+
+    async def _accept_connections(self, listener: socket.socket) -> None:
         """Accept connections until cancelled, pausing while no file descriptors are free."""
         loop = asyncio.get_running_loop()
         listener.setblocking(False)
-        with listener:
-            while True:
-                await self._wait_for_free_descriptor()
-                try:
-                    self._on_accept(*await loop.sock_accept(listener))
-                    self._drain_backlog(listener)
-                except OSError:
-                    # The client disconnected, or the system is out of descriptors or memory.
-                    await asyncio.sleep(RETRY_INTERVAL_S)
-                # sock_accept() need not yield while clients are waiting, so let other tasks run.
-                await asyncio.sleep(0)
+        while True:
+            await self._wait_for_free_descriptor()
+            try:
+                self._on_accept(*await loop.sock_accept(listener))
+                self._drain_backlog(listener)
+            except OSError:
+                # The client disconnected, or the system is out of descriptors or memory.
+                await asyncio.sleep(RETRY_INTERVAL_S)
+            # sock_accept() need not yield while clients are waiting, so let other tasks run.
+            await asyncio.sleep(0)
 
     def _drain_backlog(self, listener: socket.socket) -> None:
         """Drain the listen backlog, where a flood from one client would delay all others."""
@@ -247,18 +256,24 @@ class WebServer:
         in_use = len(self._keepalive) + len(self._transient) + len(self._accept_queue)
         return self._max_sockets - in_use
 
-    def _on_accept(self, sock: socket.socket, peer: tuple[str, int]) -> None:
-        if self.node.files.tls:
-            self._accept_queue.add(sock, peer[0])
-        else:
-            self._start_connection(sock, peer[0])
+    def _on_accept(self, sock: socket.socket, peer: tuple[str, int] | None) -> None:
+        try:
+            if peer is None:  # macOS omits the address of an IPv6 client that has already reset.
+                sock.close()
+            elif self.node.files.tls:
+                self._accept_queue.add(sock, peer[0])
+            else:
+                self._start_connection(sock, peer[0])
+        except Exception:
+            sock.close()
+            raise
 
     def _admit(self, sock: socket.socket, address: str) -> None:
         connection = self._start_connection(sock, address)
-        self._handshake_slots[connection] = address
         self._open_tasks[connection].add_done_callback(
             lambda _: self._release_handshake_slot(connection)
         )
+        self._handshake_slots[connection] = address
 
     def _release_handshake_slot(self, connection: ClientConnection) -> None:
         if connection in self._handshake_slots:
@@ -267,8 +282,9 @@ class WebServer:
     def _start_connection(self, sock: socket.socket, address: str) -> ClientConnection:
         sock.setblocking(False)
         connection = ClientConnection(self, address)
-        self._transient[connection] = time.monotonic()
+        # Create the task first, because only it removes a connection that fails.
         self._open_tasks[connection] = asyncio.create_task(self._open(connection, sock))
+        self._transient[connection] = time.monotonic()
         return connection
 
     async def _wait_for_free_descriptor(self) -> None:
@@ -305,6 +321,8 @@ class WebServer:
                 handshakes.record_cost(self.scheduler, connection.address, connection.tls)
         except OSError:
             pass  # The client disconnected, or does not speak TLS.
+        except Exception as error:  # noqa: BLE001 - asyncio would log it for every connection
+            self._errors.report("opening a connection", error)
         finally:
             del self._open_tasks[connection]
             if not connection.client:  # The connection was never established.

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from palserver.background import record_overload
 from palserver.model.timing import LONG_AGO, NEVER
+from palserver.task_errors import TaskErrorLog
 from palserver.web.fair_queue import FairQueue, Priority, TokenBucket
 
 REJECTION_DELAY_S = 0.5
@@ -19,6 +20,8 @@ MIN_TIMER_S = 0.001
 
 STORE_LAG_PAUSE_S = 0.1
 """The pause between slices while the store is lagging: long enough for a complete etcd call."""
+
+ERROR_PAUSE_S = 0.01
 
 LATE_RENEWAL_S = 0.05
 """Once a renewal has been queued for this long, background jobs must leave it their time."""
@@ -66,6 +69,7 @@ class RequestScheduler:
         self._next_slice: asyncio.Handle | None = None
         self._next_slice_at = NEVER
         self._iterations_to_skip = 0
+        self._errors = TaskErrorLog()
 
     async def wait_for_admission(self, bucket: TokenBucket[Admission]) -> bool:
         """Wait until a request is admitted (True) or rejected due to overload (False)."""
@@ -131,7 +135,7 @@ class RequestScheduler:
             self._next_slice = self._loop.call_later(delay_s, self._run_slice)
 
     def _run_slice(self) -> None:
-        """Admit a batch of queued requests and reschedule, backing off if storage is lagging."""
+        """Admit a batch of queued requests and reschedule."""
         if self._iterations_to_skip:  # Yield to other tasks after a TLS handshake.
             self._iterations_to_skip -= 1
             self._next_slice = self._loop.call_soon(self._run_slice)
@@ -139,6 +143,15 @@ class RequestScheduler:
         now = perf_counter()
         self._next_slice = None
         self._next_slice_at = NEVER
+        try:
+            next_at = self._admit_batch(now)
+        except Exception as error:  # noqa: BLE001 - nothing else would wake the queue
+            self._errors.report("scheduling requests", error)
+            next_at = now + ERROR_PAUSE_S
+        self._schedule_slice(next_at, now)
+
+    def _admit_batch(self, now: float) -> float:
+        """Return when the next batch is due, backing off if storage is lagging."""
         is_lagging = self._is_store_lagging()
         if is_lagging:
             self.fair_queue.throttle_all(now)
@@ -148,7 +161,7 @@ class RequestScheduler:
         next_at = self.fair_queue.run_slice(now)
         if is_lagging:
             next_at = max(next_at, now + STORE_LAG_PAUSE_S)
-        self._schedule_slice(next_at, now)
+        return next_at
 
 
 def _resolve(admission: Admission, is_admitted: bool) -> None:  # noqa: FBT001 - a callback

@@ -24,9 +24,10 @@ import socket
 import ssl
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from palclient.errors import ConfigError, PalError, explain
@@ -38,11 +39,14 @@ from palserver.config.files.loader import LoadedConfigFiles
 from palserver.config.settings import Settings
 from palserver.install.program import find_etcd
 from palserver.model.alerts import Alert
+from palserver.state_dir.error_suppressor import ALERT_DURATION_S
+from palserver.task_errors import TaskErrorLog
 from palserver.triad import configuration
 from palserver.triad.etcd import versions
 from palserver.triad.etcd.advice import connectivity_advice
 from palserver.triad.etcd.client import EtcdClient, EtcdError, Json
 from palserver.triad.etcd.gateway import cancel_and_wait
+from palserver.triad.etcd.key_certificates import MemberCredentials
 from palserver.triad.etcd.member_config import (
     EtcdMember,
     build_member_config,
@@ -89,6 +93,8 @@ class EtcdSupervisor:
             from those in ``members`` until etcd has restarted.
         divergence: Compares the local member's data with that of its peers.
         disks: Watches for members with a slow disk. It has its own list of warnings.
+        error_alerts: Warns of a recent unexpected error. It is separate from the other warnings,
+            which count as the cause of any outage, and is updated in place.
         has_quorum: Whether this server sees another server through etcd. Set by the caller.
     """
 
@@ -113,6 +119,10 @@ class EtcdSupervisor:
         self._bootstrap_marker = self._data_dir.with_name(f"{self._data_dir.name}.new")
         self._log_path = settings.state_dir / "etcd.log"
         self._process: subprocess.Popen[bytes] | None = None
+        self._log_offset = 0  # Where the latest process's output begins in etcd.log.
+        self._errors = TaskErrorLog(on_error=self._warn_of_error)
+        self._error_timer: asyncio.TimerHandle | None = None
+        self.error_alerts: list[Alert] = []
         self._has_outdated_data = False
         self._has_wrong_cluster = False  # It bootstrapped a cluster when it should have joined one.
         self.divergence = DivergenceMonitor(self._data_dir)
@@ -151,20 +161,34 @@ class EtcdSupervisor:
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         """Keep etcd running and monitored for the duration of a ``with`` block."""
-        supervise_task = asyncio.create_task(self._supervise())
-        peer_task = asyncio.create_task(self._monitor_peers())
-        divergence_task = asyncio.create_task(self._monitor_divergence())
-        leader_task = asyncio.create_task(self._monitor_leader())
-        disk_task = asyncio.create_task(self._monitor_disks())
+        tasks = [
+            self._start_task("supervising etcd", self._supervise),
+            self._start_task("checking etcd's peers", self._monitor_peers),
+            self._start_task("comparing etcd's data", self._monitor_divergence),
+            self._start_task("checking etcd's leader", self._monitor_leader),
+            self._start_task("checking etcd's disks", self._monitor_disks),
+        ]
         try:
             yield
         finally:
-            await cancel_and_wait(disk_task)
-            await cancel_and_wait(leader_task)
-            await cancel_and_wait(divergence_task)
-            await cancel_and_wait(peer_task)
-            await cancel_and_wait(supervise_task)
+            for task in reversed(tasks):
+                await cancel_and_wait(task)
             await self._stop()
+
+    def _start_task(self, activity: str, job: Callable[[], Awaitable[None]]) -> asyncio.Task[None]:
+        return asyncio.create_task(self._errors.keep_running(activity, job))
+
+    def _warn_of_error(self) -> None:
+        """Show a warning until there has been no unexpected error for `ALERT_DURATION_S`."""
+        text = (
+            f"An unexpected error occurred while supervising etcd on {self._local.host}. That"
+            " server retries automatically. See its log for the cause."
+        )
+        self.error_alerts[:] = [Alert(kind="etcd", text=text)]
+        if self._error_timer:
+            self._error_timer.cancel()
+        loop = asyncio.get_running_loop()
+        self._error_timer = loop.call_later(ALERT_DURATION_S, self.error_alerts.clear)
 
     async def _monitor_peers(self) -> None:
         """Periodically warn about members with untrusted certificates or in a different cluster."""
@@ -271,6 +295,7 @@ class EtcdSupervisor:
 
         Returns "" if it was stopped on purpose: to load new keys, or because its data has diverged.
         """
+        await self._stop()  # An error may have left the previous process running.
         await self._wait_while_isolated()
         await self._check_version()
         command = self._configure(join=await self._prepare_join())
@@ -278,11 +303,13 @@ class EtcdSupervisor:
             return f"cannot join the cluster. {etcd_log.OUTDATED_DATA_MESSAGE}"
         credentials = self._credentials
         self.trusted_keys = {member.public_key for member in self.members if member.public_key}
-        process, log_offset = self._start(command)
+        process = self._start(command)
         log.info("Started %s as process %d. Log: %s", self._program, process.pid, self._log_path)
-        bootstrap_task = asyncio.create_task(self._verify_bootstrap())
+        bootstrap_task = self._start_task("verifying etcd's bootstrap", self._verify_bootstrap)
         try:
-            log_offset = await self._monitor_process(process, log_offset)
+            # Resume here, because an error that reached the caller would restart a healthy etcd.
+            monitor = partial(self._monitor_process, process, credentials)
+            await self._errors.keep_running("monitoring etcd's process", monitor)
         finally:
             await cancel_and_wait(bootstrap_task)
         if credentials is not self._credentials:
@@ -295,7 +322,7 @@ class EtcdSupervisor:
             return ""
         if self._has_wrong_cluster:
             return "bootstrapped a new cluster, but its peers already have one."
-        log_text = etcd_log.read_tail(self._log_path, log_offset)
+        log_text = etcd_log.read_tail(self._log_path, self._log_offset)
         self._has_outdated_data = etcd_log.reports_outdated_data(log_text)
         cause = etcd_log.explain_exit(log_text, connectivity_advice(self.urls, is_managed=True))
         if credentials:
@@ -303,15 +330,15 @@ class EtcdSupervisor:
             cause = f"{cause} {versions.explain_missing_ed25519_support(version_output)}"
         return f"exited with status {process.returncode}. {cause}"
 
-    async def _monitor_process(self, process: subprocess.Popen[bytes], log_offset: int) -> int:
+    async def _monitor_process(
+        self, process: subprocess.Popen[bytes], initial_credentials: MemberCredentials | None
+    ) -> None:
         """Scan and rotate etcd's log until the process exits or must be stopped.
 
         Each scan refreshes the warnings about rejected peers, and clears those about past crashes.
-        Returns where this process's output starts in the log: ``log_offset``, or 0 after rotation.
         """
-        initial_credentials = self._credentials
         next_scan_at = clock.elapsed_s() + LOG_SCAN_INTERVAL_S
-        scanned_bytes = log_offset
+        scanned_bytes = self._log_offset
         while (
             process.poll() is None
             and not self._has_wrong_cluster
@@ -327,9 +354,8 @@ class EtcdSupervisor:
                     scanned_bytes = self._log_path.stat().st_size
                     if scanned_bytes > etcd_log.MAX_LOG_BYTES:
                         await asyncio.to_thread(etcd_log.rotate, self._log_path)
-                        log_offset = 0
+                        self._log_offset = 0
                         scanned_bytes = 0
-        return log_offset
 
     async def _check_version(self) -> None:
         """Raise PalError if the local etcd is too old or too new for its peers."""
@@ -425,19 +451,19 @@ class EtcdSupervisor:
             command = ["/bin/sh", "-c", _EXIT_WITH_PARENT_SCRIPT, "sh", *command]
         return command
 
-    def _start(self, command: list[str]) -> tuple[subprocess.Popen[bytes], int]:
-        """Start etcd. Return its process, and the offset in etcd.log at which its output begins."""
+    def _start(self, command: list[str]) -> subprocess.Popen[bytes]:
+        """Start etcd, with its output appended to etcd.log."""
         environment = {
             name: value
             for name, value in os.environ.items()
             if not _EXCLUDED_VARIABLE.fullmatch(name)
         }
         with open(self._log_path, "ab", opener=open_private) as output:
-            offset = output.tell()
+            self._log_offset = output.tell()
             self._process = start_dependent(
                 command, env=environment, stdin=subprocess.PIPE, stdout=output, stderr=output
             )
-        return self._process, offset
+        return self._process
 
     async def _stop(self) -> None:
         if (process := self._process) is None:

@@ -120,6 +120,12 @@ class RelayChannel:
             _, self._min_revision = self._polls.popleft()
 
     async def _flush(self, recipient: str, token: str) -> None:
+        """Empty and remove an outbox. A failure drops its messages, which would arrive as fresh."""
+        with self.failures.catch_errors("batch"):
+            await self._write_batches(recipient, token)
+        del self._outboxes[recipient, token]
+
+    async def _write_batches(self, recipient: str, token: str) -> None:
         """Write one batch at a time. Messages that arrive meanwhile share the next one."""
         etcd = self._etcd
         session = self._session
@@ -138,7 +144,6 @@ class RelayChannel:
             # The standby repeats a request that gets no response.
             if token == self._get_cluster().lineage.last_write.token:
                 self.failures.warn_unless_failover(_WRITE_FAILED, str(error))
-        del self._outboxes[recipient, token]
 
     async def _watch_inbox(self) -> None:
         prefix = get_inbox_prefix(self._get_cluster().local.server)

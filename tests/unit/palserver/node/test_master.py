@@ -161,6 +161,24 @@ def test_short_lease_expires_on_time_after_longer_one_was_granted(tmp_path):
         assert server.renew("long", "short") == ["long"]
 
 
+def test_lease_on_idle_server_expires_after_error_in_timer(virtual_loop, caplog):
+    async def scenario():
+        async with running_master(seats=1) as (master, store):
+            await start_checkout(master, "a")
+            await store.finish_write()
+            config = master.service.state.config
+            with patch.object(master.service, "expire", side_effect=RuntimeError):
+                for _ in range(3):
+                    await asyncio.sleep(2 * config.ttl_s)
+                    master.tick(config)
+            assert master.is_held("a")
+            await asyncio.sleep(1)
+            assert not master.is_held("a")
+
+    virtual_loop.run(scenario())
+    assert [record.exc_info[0] for record in caplog.records] == [RuntimeError]
+
+
 def test_read_only_master_does_not_confirm_return_of_borrowed_seat(tmp_path):
     """With a full disk, the seat stays borrowed, so the client must keep its local copy."""
     with SimulatedServer(tmp_path, "1.0 permanent 2 BORROW") as server:

@@ -70,6 +70,18 @@ def test_failed_write_causes_alert_and_read_only_term_until_retry(store, virtual
     assert not store.is_master()
 
 
+def test_retries_continue_after_unexpected_error(store, virtual_loop, caplog):
+    with fail_in("write"), pytest.raises(StoreError):
+        virtual_loop.run(store.write([make_seat(0, op=1)]))
+    virtual_loop.run(store.become_master({}))
+    with patch.object(SeatDatabase, "begin_term", side_effect=RuntimeError):
+        virtual_loop.advance(2.5 * sqlite.RETRY_INTERVAL_S)
+    assert [record.exc_info[0] for record in caplog.records] == [RuntimeError]
+
+    virtual_loop.advance(sqlite.RETRY_INTERVAL_S)
+    assert not virtual_loop.run(store.become_master({})).is_read_only
+
+
 def test_retry_does_not_start_before_read_only_term(store, virtual_loop):
     """On a paused or starved machine, a hanging retry would otherwise leave no master."""
     with fail_in("write"), pytest.raises(StoreError):

@@ -3,7 +3,7 @@
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -189,6 +189,17 @@ def test_failed_write_does_not_block_later_messages(process, master, standby, ca
     assert master.received == [("tertiary", REQUEST)]
     standby.log_deferred_failures()
     assert "Cannot write" in caplog.text
+
+
+def test_unexpected_error_in_write_drops_only_waiting_messages(process, master, standby, caplog):
+    with patch("palserver.triad.messaging.channel.BatchHeader", side_effect=RuntimeError):
+        for _ in range(2):
+            standby.send(REQUEST._replace(id="old"))
+            process.advance()
+    standby.send(REQUEST)
+    process.advance()
+    assert master.received == [("tertiary", REQUEST)]
+    assert [record.exc_info[0] for record in caplog.records] == [RuntimeError]
 
 
 def test_failed_write_of_previous_term_is_not_logged(process, standby, caplog):
