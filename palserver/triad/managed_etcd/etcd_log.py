@@ -6,6 +6,7 @@ import json
 import os
 import re
 import shutil
+from collections import defaultdict
 from contextlib import suppress
 from pathlib import Path
 
@@ -23,8 +24,27 @@ OUTDATED_DATA_MESSAGE = (
     f" its state directory. {RESTORE_HINT}"
 )
 
+VERSION_ADVICE = (
+    "If etcd's version has changed, that is the likely cause. Put the previous version back, or"
+    ' rebuild etcd as described under "Upgrade etcd" in the manual.'
+)
+IPV4_SOURCE_ADVICE = (
+    "Add the address to that host's DNS records, or make the peer connect from its SERVER address."
+)
+# A temporary address in DNS would only work until it expires.
+IPV6_SOURCE_ADVICE = (
+    "Turn off temporary addresses (privacy extensions) on the peer, and make it connect from its"
+    " SERVER address."
+)
+
 _OUTDATED_DATA = re.compile(r"tocommit\(\d+\) is out of range|permanently removed")
 _FATAL_ERROR = re.compile(r'"level":"(?:fatal|panic)"|^panic:')
+_OTHER_VERSION_DATA = re.compile(
+    r"lower than determined cluster version"
+    r'|version \\?"[\d.]+\\?" is not supported'
+    # A newer etcd fails like this on old log entries, but also on damaged ones.
+    r"|removed all voters|unmarshal should never fail"
+)
 _REJECTED_ADDRESS = re.compile(
     r'"remote-addr":"\[?([\w.:%]+?)\]?:\d+".*(?:match any of DNSNames|certificate is valid for)'
 )
@@ -58,6 +78,12 @@ def explain_exit(log_text: str, connectivity_advice: str) -> str:
             "The member has no data and can only join the cluster while both peers are reachable."
             f" {connectivity_advice} {RESTORE_HINT}"
         )
+    if _OTHER_VERSION_DATA.search(log_text):
+        return f"{_quote_fatal_error(log_text)} {VERSION_ADVICE}"
+    return _quote_fatal_error(log_text)
+
+
+def _quote_fatal_error(log_text: str) -> str:
     for line in filter(_FATAL_ERROR.search, log_text.splitlines()):
         with suppress(ValueError, KeyError):
             entry = json.loads(line)
@@ -66,15 +92,17 @@ def explain_exit(log_text: str, connectivity_advice: str) -> str:
 
 
 def rejected_peer_alerts(host: str, log_text: str) -> list[Alert]:
-    """Return a warning if etcd rejected a peer whose IP address does not match its certificate."""
+    """Warn if etcd rejected a peer whose IP address does not match its certificate."""
     rejected = set(_REJECTED_ADDRESS.findall(log_text))
     # A member whose host name resolves to loopback rejects itself, which is harmless.
     addresses = sorted(address for address in rejected if not is_loopback(address))
-    if not addresses:
-        return []
-    text = (
-        f"The etcd member on {host} is rejecting connections from {abbreviate_names(addresses)},"
-        " because the source address does not match the peer's SERVER host. Add the address to"
-        " that host's DNS records, or make the peer connect from its SERVER address."
-    )
-    return [Alert(kind="etcd", text=text)]
+    addresses_by_advice = defaultdict(list)
+    for address in addresses:
+        advice = IPV6_SOURCE_ADVICE if ":" in address else IPV4_SOURCE_ADVICE
+        addresses_by_advice[advice].append(address)
+    texts = [
+        f"The etcd member on {host} is rejecting connections from {abbreviate_names(sources)},"
+        f" because the source address does not match the peer's SERVER host. {advice}"
+        for advice, sources in addresses_by_advice.items()
+    ]
+    return [Alert(kind="etcd", text=text) for text in texts]

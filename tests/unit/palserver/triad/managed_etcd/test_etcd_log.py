@@ -7,6 +7,7 @@ import pytest
 from palserver.triad.managed_etcd.etcd_log import (
     MAX_ERROR_LENGTH,
     MAX_TAIL_BYTES,
+    VERSION_ADVICE,
     explain_exit,
     read_tail,
     rejected_peer_alerts,
@@ -34,6 +35,39 @@ def test_alert_names_remote_peer_rejected_for_certificate_mismatch(peer, error, 
         assert list(alerts) == []
 
 
+def test_dns_record_is_only_advised_for_rejected_ipv4_address():
+    """A temporary IPv6 address in DNS works until it expires, and then causes an outage."""
+    lines = [
+        f'{{"remote-addr":"{peer}:4711","error":"does not match any of DNSNames"}}'
+        for peer in ("[2001:db8::9]", "192.0.2.9", "[fd00::7]", "[::1]")
+    ]
+    ipv4_alert, ipv6_alert = rejected_peer_alerts("lic1", "\n".join(lines))
+    assert "from 192.0.2.9, because" in ipv4_alert.text
+    assert "DNS records" in ipv4_alert.text
+    assert "temporary" not in ipv4_alert.text
+    assert "from 2001:db8::9, fd00::7, because" in ipv6_alert.text
+    assert "Turn off temporary addresses" in ipv6_alert.text
+    assert "DNS" not in ipv6_alert.text
+
+
+@pytest.mark.parametrize(
+    "message, details",
+    [
+        ("invalid downgrade; server version is lower than determined cluster version", {}),
+        ("discovery failed", {"error": 'version "3.7.0" is not supported'}),
+        ("discovery failed", {"error": 'version "3.10.0" is not supported'}),
+        ("execute job failed", {"panic": "removed all voters"}),
+        ("execute job failed", {"panic": "unmarshal should never fail (proto: wrong wireType)"}),
+    ],
+)
+def test_exit_on_data_of_another_version_is_quoted_with_cure(message, details):
+    line = json.dumps({"level": "fatal", "msg": message} | details, separators=(",", ":"))
+    cause = explain_exit(line, "")
+    assert cause.startswith(message)
+    assert "If etcd's version has changed" in cause
+    assert "Put the previous version back" in cause
+
+
 @pytest.mark.parametrize(
     "error, expected",
     [
@@ -48,6 +82,7 @@ def test_exit_of_one_member_is_explained_without_advising_rebuild(error, expecte
     cause = explain_exit(line, "Open the ports.")
     assert expected in cause
     assert REBUILD_ADVICE not in cause
+    assert VERSION_ADVICE not in cause
 
 
 def test_exit_is_explained_by_start_of_first_readable_fatal_error():
