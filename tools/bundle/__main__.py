@@ -126,8 +126,9 @@ def main() -> None:
     third_party_files = [
         source for source in sources if not any(map(source.is_relative_to, project_dirs))
     ]
+    metadata_text = f"Metadata-Version: 2.1\nName: palclient\nVersion: {__version__}\n"
     packages = [
-        BundledPackage("palclient", __version__, "MIT", (ROOT / "LICENSE",)),
+        BundledPackage("palclient", __version__, "MIT", (ROOT / "LICENSE",), metadata_text),
         *find_packages(third_party_files),
     ]
     if etcd is not None:

@@ -24,12 +24,16 @@ _is_license = re.compile(r"(?i)(licen[sc]e|copying|notice)(?!.*\.py[ci]?$)").mat
 
 @dataclass(frozen=True, order=True)
 class BundledPackage:
-    """A package in the bundle. ``texts`` are the paths of its license files."""
+    """A package in the bundle.
+
+    ``texts`` are the paths of its license files. ``metadata_text`` is a wheel's METADATA.
+    """
 
     name: str
     version: str
     license_name: str
     texts: tuple[Path, ...]
+    metadata_text: str = ""
 
 
 def find_packages(sources: Iterable[Path]) -> list[BundledPackage]:
@@ -83,7 +87,17 @@ def write_licenses(packages: Iterable[BundledPackage], directory: Path) -> None:
             is_duplicate = any(path.name == license_file.name for path in package.texts[:number])
             name = f"{number}-{license_file.name}" if is_duplicate else license_file.name
             shutil.copyfile(license_file, directory / package.name / name)
+        if package.metadata_text:
+            _write_metadata(package, directory / "metadata")
     (directory / "INDEX.txt").write_text("".join(lines), "utf-8")
+
+
+def _write_metadata(package: BundledPackage, directory: Path) -> None:
+    """Let vulnerability scanners find a Python package, whose metadata PyInstaller drops."""
+    name = re.sub(r"[-_.]+", "_", package.name)
+    dist_info = directory / f"{name}-{package.version}.dist-info"
+    dist_info.mkdir(parents=True, exist_ok=True)
+    (dist_info / "METADATA").write_bytes(package.metadata_text.encode())
 
 
 def _normalize(path: Path) -> Path:
@@ -107,7 +121,10 @@ def _describe_wheel(wheel: metadata.Distribution) -> BundledPackage:
     license_name = next(iter(wheel.metadata.get_all("License-Expression") or ()), "")
     paths = tuple(Path(file.locate()) for file in files)
     name = wheel.name.lower()
-    return BundledPackage(name, wheel.version, license_name, paths + _list_notices(name))
+    texts = paths + _list_notices(name)
+    return BundledPackage(
+        name, wheel.version, license_name, texts, wheel.read_text("METADATA") or ""
+    )
 
 
 def _list_notices(name: str) -> tuple[Path, ...]:

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import uuid
 from contextlib import ExitStack
+from importlib import metadata
 from pathlib import Path
 
 import pytest
@@ -78,6 +79,15 @@ def test_bundle_contains_licenses_of_bundled_libraries(bundle):
     assert ("\nlibuv " in index) == ("\nuvloop " in index)
     # readline is under the GPL, and must not be bundled.
     assert "readline" not in index
+
+
+def test_bundle_contains_metadata_of_python_packages(bundle):
+    index = (bundle / "licenses" / "INDEX.txt").read_text("utf-8")
+    wheels = metadata.distributions(path=[str(bundle / "licenses" / "metadata")])
+    versions = {wheel.name.lower(): wheel.version for wheel in wheels}
+    assert versions.keys() >= {"palclient", "cryptography", "h11", "httpx", "starlette", "uvicorn"}
+    for name, version in versions.items():
+        assert f"\n{name} {version}: " in f"\n{index}"
 
 
 def test_each_library_has_text_of_license_that_index_names(bundle):

@@ -118,6 +118,24 @@ def test_libuv_license_is_included_only_if_uvloop_is_bundled(tmp_path, monkeypat
     assert "libuv project contributors" in (tmp_path / "libuv" / "LICENSE").read_text()
 
 
+def test_only_bundled_wheels_get_metadata_for_scanners(tmp_path, monkeypatch):
+    """syft and trivy read ``*.dist-info/METADATA``, most of which PyInstaller drops."""
+    wheels = [metadata.distribution(name) for name in ("markdown-it-py", "h11", "httpx")]
+    monkeypatch.setattr("tools.bundle.licenses._list_conda", lambda: iter(()))
+    monkeypatch.setattr(metadata, "distributions", lambda: wheels)
+    monkeypatch.setattr(metadata, "distribution", lambda _: wheels[0])  # Stands in for PyInstaller.
+
+    write_licenses(find_packages([Path(wheels[1].locate_file("h11/__init__.py"))]), tmp_path)
+
+    texts = {
+        path.parent.name: path.read_text("utf-8") for path in tmp_path.glob("metadata/*/METADATA")
+    }
+    assert texts == {
+        f"markdown_it_py-{wheels[0].version}.dist-info": wheels[0].read_text("METADATA"),
+        f"h11-{wheels[1].version}.dist-info": wheels[1].read_text("METADATA"),
+    }
+
+
 def test_package_without_license_text_causes_warning(tmp_path, capsys):
     write_licenses([BundledPackage("libnew", "1.0", "MIT", ())], tmp_path)
     assert "libnew has no license text" in capsys.readouterr().err
