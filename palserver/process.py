@@ -276,6 +276,7 @@ def _create_node(
             node.store.etcd_health.is_slow or not node.store.local_member.is_voting
         )
         node.alerts_by_source["member disks"] = managed_etcd.disks.alerts
+        node.alerts_by_source["member errors"] = managed_etcd.error_alerts
     return node, TriadCommandHandler(node, lock, server_history, managed_etcd)
 
 

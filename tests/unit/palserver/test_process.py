@@ -279,6 +279,7 @@ def etcd(server, monkeypatch):
     """Make the server part of a triad, and return a mock of its `EtcdSupervisor`."""
     etcd = MagicMock()
     etcd.disks.alerts = []
+    etcd.error_alerts = []
 
     def create_supervisor(_settings, _files, alerts):
         etcd.alerts = alerts
@@ -305,6 +306,7 @@ def test_triad_server_starts_managed_etcd_and_is_ready_without_quorum(server, et
     assert etcd.divergence.get_prefix() == server.node.store.etcd.prefix
     assert server.node.alerts_by_source["member"] is etcd.alerts
     assert server.node.alerts_by_source["member disks"] is etcd.disks.alerts
+    assert server.node.alerts_by_source["member errors"] is etcd.error_alerts
     assert server.admin._managed_etcd is etcd
     assert (server.state_dir / ETCD_MODE_FILE).exists()
     assert not server.writes_log_in_thread
