@@ -114,7 +114,7 @@ class DiskMonitor:
                 self._slow_members[member] = samples.second
             if flush_s is None:
                 continue
-            timings[member] = _Timing(flush_s, samples.round_trip_s, samples.active_peers)
+            timings[member] = _Timing(flush_s, samples.round_trip_s, len(samples.sender_ids))
             if self._is_slow(timings[member]):
                 self._slow_members[member] = samples.second
             elif flush_s < self._max_flush_s / 2:  # The margin keeps the warning from flapping.

@@ -45,13 +45,14 @@ class FlushSamples(NamedTuple):
     """Two readings of a member's metrics, and how long it took to respond.
 
     Attributes:
-        active_peers: The number of members that sent it Raft messages between the readings.
+        sender_ids: The hexadecimal IDs of the members that sent it Raft messages between the
+            readings.
     """
 
     first: FlushTotals
     second: FlushTotals
     round_trip_s: float
-    active_peers: int
+    sender_ids: set[str]
 
 
 async def sample_flushes(member: EtcdMember, tls: ssl.SSLContext) -> FlushSamples | None:
@@ -66,9 +67,8 @@ async def sample_flushes(member: EtcdMember, tls: ssl.SSLContext) -> FlushSample
             second, second_response_s = await _read_metrics(http, url)
         round_trip_s = max(first_response_s / FIRST_REQUEST_ROUND_TRIPS, second_response_s)
         changed_counters = {*_RECEIVED_METRIC.findall(second)} - {*_RECEIVED_METRIC.findall(first)}
-        return FlushSamples(
-            _parse_totals(first), _parse_totals(second), round_trip_s, len(changed_counters)
-        )
+        sender_ids = {sender_id for sender_id, _ in changed_counters}
+        return FlushSamples(_parse_totals(first), _parse_totals(second), round_trip_s, sender_ids)
     return None
 
 

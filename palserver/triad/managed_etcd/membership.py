@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
@@ -12,6 +13,7 @@ from palserver import clock
 from palserver.triad.etcd.advice import RESTORE_HINT
 from palserver.triad.etcd.client import EtcdClient, EtcdError, Json
 from palserver.triad.etcd.member_config import EtcdMember
+from palserver.triad.managed_etcd.flush_times import sample_flushes
 
 # Changes are retried, because etcd only adds a member once the others have been connected for 5 s.
 MEMBER_CHANGE_TIMEOUT_S = 30.0
@@ -59,6 +61,23 @@ async def replace_lost_member(
                     f" {RESTORE_HINT}",
                 ) from error
             await asyncio.sleep(RETRY_INTERVAL_S)
+
+
+async def ensure_member_is_silent(
+    entry: Json, peers: Sequence[EtcdMember], tls: ssl.SSLContext
+) -> None:
+    """Raise ConfigError if a peer still receives messages from the member in this machine's place.
+
+    A copy of a machine cannot ask that member, because their host name resolves to the copy itself.
+    Unreadable metrics count as silence, or no machine could rejoin without them.
+    """
+    all_samples = await asyncio.gather(*(sample_flushes(peer, tls) for peer in peers))
+    if any(f"{int(entry['ID']):x}" in samples.sender_ids for samples in all_samples if samples):
+        raise ConfigError(
+            "Another machine with the same host name is still running that member.",
+            advice="If this machine is a copy, such as a restored backup, stop its server or"
+            " disconnect it from the triad. If it replaces that machine, stop the server there.",
+        )
 
 
 def explain_orphaned_member(

@@ -2,7 +2,8 @@
 
 A member that has data is simply started. One without data joins its peers' cluster, in place of a
 lost member, or bootstraps a new cluster with them if they have none. If the peers do not respond,
-it bootstraps, and starts over if they turn out to have a cluster.
+it bootstraps, and starts over if they turn out to have a cluster. A copy of a machine does not join
+while the original's member is running.
 
 etcd only reads its trusted certificates at startup, so it is restarted when the public keys on the
 SERVER lines change.
@@ -58,7 +59,11 @@ from palserver.triad.etcd.tls_probe import explain_trust_failure, probe_tls, que
 from palserver.triad.managed_etcd import etcd_log, leader_transfer
 from palserver.triad.managed_etcd.disk_monitor import CHECK_PAUSE_S, DiskMonitor
 from palserver.triad.managed_etcd.divergence_monitor import CHECK_INTERVAL_S, DivergenceMonitor
-from palserver.triad.managed_etcd.membership import explain_orphaned_member, replace_lost_member
+from palserver.triad.managed_etcd.membership import (
+    ensure_member_is_silent,
+    explain_orphaned_member,
+    replace_lost_member,
+)
 
 REQUEST_TIMEOUT_S = 3.0
 POLL_INTERVAL_S = 0.25
@@ -414,6 +419,8 @@ class EtcdSupervisor:
                     make_private_directory(self._etcd_dir)
                     self._bootstrap_marker.touch()
                 return False
+            if local_entry and (tls := self._files.etcd_tls):
+                await ensure_member_is_silent(local_entry, self._peers, tls.current)
             await replace_lost_member(etcd, self._local, self.members, log.info)
         shutil.rmtree(self._data_dir, ignore_errors=True)
         self._has_outdated_data = False

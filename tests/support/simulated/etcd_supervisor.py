@@ -17,7 +17,7 @@ from palserver.config.settings import Settings
 from palserver.triad.etcd import client, versions
 from palserver.triad.etcd.member_config import build_members
 from palserver.triad.etcd.tls_probe import HandshakeResult
-from palserver.triad.managed_etcd import disk_monitor, divergence_monitor, supervisor
+from palserver.triad.managed_etcd import disk_monitor, divergence_monitor, membership, supervisor
 from tests.support.stubs.etcd_clients import CONNECT_FAILED
 from tests.support.stubs.etcd_gateway import StubGateway
 
@@ -129,7 +129,8 @@ class SupervisorHarness:
         monkeypatch.setattr(client, "GatewayTransport", self.open_gateway)
         monkeypatch.setattr(supervisor, "start_dependent", self._start_process)
         monkeypatch.setattr(supervisor, "probe_tls", self._probe_tls)
-        monkeypatch.setattr(disk_monitor, "sample_flushes", self.sample_flushes)
+        for module in (disk_monitor, membership):
+            monkeypatch.setattr(module, "sample_flushes", self.sample_flushes)
         monkeypatch.setattr(versions, "read_version_output", lambda _: self.version_output)
         for module in (supervisor, versions, divergence_monitor):
             monkeypatch.setattr(module, "query_peer_port", self._query_peer_port)

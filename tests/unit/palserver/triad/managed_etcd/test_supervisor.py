@@ -77,6 +77,10 @@ def diverge_from_peers(etcd, *, is_outdated=False):
         etcd.gateway.responses["kv/range"] = OK | {"kvs": [checkpoint]}
 
 
+def make_samples(sender_ids=("1", "2"), flush_s=0.01):
+    return FlushSamples(FlushTotals(0, 0), FlushTotals(1, flush_s), 0, set(sender_ids))
+
+
 def get_tls_paths(process):
     security = process.config["peer-transport-security"]
     return [Path(security[name]) for name in ("trusted-ca-file", "cert-file", "key-file")]
@@ -250,6 +254,24 @@ def test_member_joins_if_either_peer_reports_cluster(etcd, unreachable_peer):
     form_peer_cluster(etcd, NEWLY_ADDED_ENTRY)
     etcd.gateway.responses[unreachable_peer.url()] = CONNECT_FAILED
     etcd.start()
+    assert has_joined(etcd)
+
+
+@pytest.mark.parametrize("listeners", [HOSTS[1:2], HOSTS[2:], HOSTS[1:]], ids=" ".join)
+def test_copy_of_machine_joins_only_once_peers_no_longer_hear_original(etcd, listeners):
+    """Only the leader hears a follower. The metrics have the ID in hexadecimal."""
+    form_peer_cluster(etcd, LOCAL_ENTRY | {"ID": "171"})
+    etcd.sample_flushes.side_effect = lambda peer, _: (
+        make_samples(["ab"]) if peer.host in listeners else None
+    )
+    etcd.start()
+    etcd.loop.advance(2 * MAX_RESTART_DELAY_S)
+    assert etcd.gateway.bodies("cluster/member/remove") == []
+    assert etcd.processes == []
+    assert "is a copy" in etcd.warning
+
+    etcd.sample_flushes.side_effect = lambda *_: make_samples(["171", "abc"])
+    etcd.wait_for_next_process()
     assert has_joined(etcd)
 
 
@@ -486,7 +508,7 @@ def test_disks_are_checked_only_without_quorum_or_while_etcd_is_slow(
 
 
 def test_disks_are_checked_with_current_certificate_until_warning_clears(etcd):
-    etcd.sample_flushes.return_value = FlushSamples(FlushTotals(0, 0), FlushTotals(1, 0.11), 0, 2)
+    etcd.sample_flushes.return_value = make_samples(flush_s=0.11)
     etcd.start()
     etcd.loop.advance(1)
     assert len(etcd.supervisor.disks.alerts) == len(MEMBERS)
@@ -495,7 +517,7 @@ def test_disks_are_checked_with_current_certificate_until_warning_clears(etcd):
 
     etcd.supervisor.has_quorum = lambda: True
     etcd.files.etcd_tls.current = "renewed"
-    etcd.sample_flushes.return_value = FlushSamples(FlushTotals(0, 0), FlushTotals(1, 0.01), 0, 2)
+    etcd.sample_flushes.return_value = make_samples(flush_s=0.01)
     etcd.loop.advance(3 * CHECK_PAUSE_S)
     assert etcd.supervisor.disks.alerts == []
     assert etcd.sample_flushes.await_count == 2 * len(MEMBERS)
