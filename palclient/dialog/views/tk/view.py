@@ -174,7 +174,8 @@ def may_open_reminder(parent: tk.Misc | None) -> bool:
     if sys.platform == "darwin":
         widget = parent if _exists(parent) else getattr(tk, "_default_root", None)
         return widget is not None and _exists(widget) and bool(str(widget.tk.call("focus")))
-    return True
+    else:  # noqa: RET505 - on macOS, mypy would report unreachable code
+        return True
 
 
 def _exists(widget: tk.Misc | None) -> bool:
