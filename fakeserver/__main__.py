@@ -82,11 +82,31 @@ def _run_loopback_node(options: argparse.Namespace) -> int:
     """Implement ``--node``. The two peers are started separately, with the same arguments."""
     from fakeserver.http.ports import bind_default_port, bind_socket
 
-    settings = _build_node_settings(options, _load_triad_config(options), options.node)
+    config = _load_triad_config(options)
+    settings = _build_node_settings(options, config, options.node)
     if options.hostid:
         settings = replace(settings, hostids=tuple(options.hostid))
     host, port = settings.address
+    if port in config.fallback_ports:
+        return _run_on_socket(settings, _bind_fallback_port(host, port))
     return _run_on_socket(settings, bind_socket(host, port) if port else bind_default_port(host))
+
+
+def _bind_fallback_port(host: str, port: int) -> socket.socket:
+    """Bind a port that the user did not choose, or explain why the node needs it."""
+    from fakeserver.http.ports import bind_socket
+    from palclient.platforms.addresses import would_shadow_listener
+
+    advice = (
+        "This machine has too few loopback addresses, so the nodes share one and use fixed ports."
+        " Free this port, or give each SERVER line a different port."
+    )
+    if would_shadow_listener(host, port):
+        raise FakeTriadError(f"Cannot bind port {port} on {host}: it is already in use. {advice}")
+    try:
+        return bind_socket(host, port)
+    except FakeTriadError as error:
+        raise FakeTriadError(f"{error} {advice}") from error
 
 
 def _run_on_socket(settings: NodeSettings, listener: socket.socket) -> int:
@@ -107,7 +127,9 @@ def _load_triad_config(options: argparse.Namespace) -> TriadConfig:
         if not (options.triad and state_dir):
             raise ValueError("--node requires either --license, or both --triad and --state-dir.")
         kwargs |= _parse_triad_flag(options.triad)
-    return build_triad_config(TriadOptions(**kwargs, is_on_network=options.listen))
+    return build_triad_config(
+        TriadOptions(**kwargs, is_on_network=options.listen, is_standalone=True)
+    )
 
 
 def _build_node_settings(

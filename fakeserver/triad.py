@@ -59,7 +59,8 @@ class FakeTriad:
             seats immediately, like FLEXnet.
         ports: one port per node, in role order. Defaults to free ports, or the license file's.
         hosts: a loopback address for each node. Defaults to 127.0.0.1, or to 127.0.0.1, .2 and .3
-            with a license file.
+            with a license file. Where only 127.0.0.1 exists, as on macOS, the nodes share it, and
+            use free ports if the file's would clash.
         hostids: with a license file, the host IDs of the three machines in the order of its SERVER
             lines. Defaults to the IDs in the file.
         start: the roles to start immediately, in this order; ``restart()`` starts the others.

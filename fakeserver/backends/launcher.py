@@ -56,9 +56,11 @@ class TriadLauncher:
         self._owner_pid = os.getpid()
         with ExitStack() as stack:
             self.state_dir = _prepare_state_dir(state_dir, stack)
-            ports = [
-                stack.enter_context(closing(ReservedPort(*address))) for address in config.addresses
-            ]
+            ports: list[ReservedPort] = []
+            for address in config.addresses:
+                # Nodes that share a host must not pick each other's port from the default range.
+                taken = {*config.addresses, *(port.address for port in ports)}
+                ports.append(stack.enter_context(closing(ReservedPort(*address, taken))))
             create_node = (_in_process_factory if in_process else _subprocess_factory)(stack)
             stored_ids = (read_cluster_id(self.state_dir / role) for role in ROLES)
             shared_settings = {

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from fakeserver.backends.capacity import describe_memory_shortage
+from fakeserver.http.ports import can_bind
 from fakeserver.model.config import GRANT_MODES, NodeSettings, check_loopback
 from fakeserver.model.errors import FakeTriadError
 from fakeserver.model.node_config import REPLICATED
@@ -19,7 +20,7 @@ from palclient import __version__
 from palclient.errors import LicenseFileError
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.server_lines import ServerLine
-from palserver.model.addresses import is_loopback
+from palserver.model.addresses import DEFAULT_PORTS, is_loopback
 from palserver.model.roles import Role
 from palserver.model.timing import DEFAULT_HEARTBEAT_INTERVAL_S
 
@@ -29,12 +30,15 @@ LicenseFiles = StrPath | Sequence[StrPath]
 Address = tuple[str, int | None]
 """A host and a port. Port 0 is any free port, and None is the first free one in 27000-27009."""
 
+_LOOPBACK_HOSTS = ("127.0.0.1", "127.0.0.2", "127.0.0.3")  # macOS only has the first.
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TriadOptions:
     """The ``FakeTriad`` arguments that configure the nodes, before validation.
 
     With ``is_on_network``, nodes use the license file's hosts instead of loopback addresses.
+    With ``is_standalone``, they start separately, so each must be able to predict its peers' ports.
     """
 
     features: Mapping[str, int] | None = None
@@ -49,6 +53,7 @@ class TriadOptions:
     fsync: bool = False
     grants: str = REPLICATED
     is_on_network: bool = False
+    is_standalone: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,6 +62,7 @@ class TriadConfig:
 
     Attributes:
         addresses: the nodes' addresses, in role order.
+        fallback_ports: the ports that replace those of the license file, which would clash.
         interval_s: the license file's HEARTBEAT_INTERVAL.
         role_settings: the ``NodeSettings`` fields that differ between nodes, by role.
         shared_settings: the ``NodeSettings`` fields that all nodes share.
@@ -65,6 +71,7 @@ class TriadConfig:
     features: Mapping[str, int]
     addresses: tuple[Address, ...]
     primary_is_master: bool
+    fallback_ports: tuple[int, ...] = ()
     interval_s: float = DEFAULT_HEARTBEAT_INTERVAL_S
     role_settings: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     options_file: str | None = None
@@ -200,6 +207,9 @@ def _config_from_license(options: TriadOptions, license_file: LicenseFiles) -> T
     files = [read_triad_license(path) for path in paths]
     servers = files[0].servers
     addresses = _choose_addresses(servers, options)
+    fallback_ports = _choose_fallback_ports(servers, addresses, options)
+    for index, port in fallback_ports.items():
+        addresses[index] = (addresses[index][0], port)
     role_order, files_agree = resolve_server_order(files)
     line_indexes = [servers.index(server) for server in role_order]
     hostids = options.hostids or [server.hostid for server in servers]
@@ -212,6 +222,7 @@ def _config_from_license(options: TriadOptions, license_file: LicenseFiles) -> T
     return TriadConfig(
         features=features,
         addresses=tuple(addresses[index] for index in line_indexes),
+        fallback_ports=tuple(fallback_ports.values()),
         primary_is_master=files[0].primary_is_master,
         interval_s=float(files[0].heartbeat_interval_s),
         role_settings={
@@ -261,6 +272,33 @@ def _choose_addresses(servers: Sequence[ServerLine], options: TriadOptions) -> l
     return list(zip(hosts, ports, strict=True))
 
 
+def _choose_fallback_ports(
+    servers: Sequence[ServerLine], addresses: Sequence[Address], options: TriadOptions
+) -> dict[int, int]:
+    """Return new ports, by SERVER line index, for nodes that clash because they must share a host.
+
+    Explicit ports never change, nor does the port of a line whose own address is used.
+    """
+    hosts = [host for host, _ in addresses]
+    is_remapped = [host != server.host for host, server in zip(hosts, servers, strict=True)]
+    if options.ports is not None or not any(is_remapped) or all(map(can_bind, _LOOPBACK_HOSTS)):
+        return {}
+    clashing = []
+    for index, (host, port) in enumerate(addresses):
+        if port is None:
+            # Peers that search one host's default range could not tell the nodes apart.
+            has_clash = options.is_standalone and hosts.count(host) > 1
+        else:
+            has_clash = is_remapped[index] and addresses.count((host, port)) > 1
+        if has_clash:
+            clashing.append(index)
+    if not options.is_standalone:
+        return dict.fromkeys(clashing, 0)
+    used_ports = {port for index, (_, port) in enumerate(addresses) if index not in clashing}
+    unused_ports = [port for port in DEFAULT_PORTS if port not in used_ports]
+    return dict(zip(clashing, unused_ports, strict=False))
+
+
 def format_loopback_notice(license_file: str) -> str:
     """Return a notice listing the license's hosts that are mapped to loopback addresses, if any."""
     servers = read_triad_license(license_file).servers
@@ -294,9 +332,10 @@ def list_file_warnings(options_file: str | None, license_file: str | None) -> li
 
 def _map_to_loopback(servers: Sequence[ServerLine]) -> list[str]:
     """Assign a loopback address to each server that does not already have one."""
+    hosts = [host if can_bind(host) else _LOOPBACK_HOSTS[0] for host in _LOOPBACK_HOSTS]
     return [
-        server.host if is_loopback(server.host) else f"127.0.0.{number}"
-        for number, server in enumerate(servers, start=1)
+        server.host if is_loopback(server.host) else host
+        for server, host in zip(servers, hosts, strict=True)
     ]
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import sys
+from collections.abc import Container
 from contextlib import suppress
 
 from fakeserver.model.errors import FakeTriadError
@@ -30,14 +31,15 @@ CAN_RESERVE = sys.platform == "linux"  # Other systems cannot bind two sockets t
 class ReservedPort:
     """A loopback port that is reserved for one node.
 
-    Port 0 selects any free port, and None selects the first free one from 27000 to 27009 (T13).
+    Port 0 selects any free port, and None selects the first free one from 27000 to 27009 (T13),
+    except for the addresses in ``taken``.
 
     On Linux, a bound socket that never listens holds the port while the node is down. Connections
     are refused during that time.
     """
 
-    def __init__(self, host: str, port: int | None) -> None:
-        reserved = bind_default_port(host) if port is None else bind_socket(host, port)
+    def __init__(self, host: str, port: int | None, taken: Container[object] = ()) -> None:
+        reserved = bind_default_port(host, taken) if port is None else bind_socket(host, port)
         self._reserved: socket.socket | None = reserved
         self.address: tuple[str, int] = self._reserved.getsockname()[:2]
 
@@ -61,11 +63,11 @@ class ReservedPort:
             self._reserved = None
 
 
-def bind_default_port(host: str) -> socket.socket:
+def bind_default_port(host: str, taken: Container[object] = ()) -> socket.socket:
     """Bind the first free port in FLEXnet's default range, or raise FakeTriadError."""
     cause: FakeTriadError | None = None
     for port in DEFAULT_PORTS:
-        if would_shadow_listener(host, port):
+        if (host, port) in taken or would_shadow_listener(host, port):
             continue
         try:
             return bind_socket(host, port)
@@ -74,6 +76,15 @@ def bind_default_port(host: str) -> socket.socket:
     first = DEFAULT_PORTS[0]
     last = DEFAULT_PORTS[-1]
     raise FakeTriadError(f"No free port between {first} and {last} on {host}.") from cause
+
+
+def can_bind(host: str) -> bool:
+    """Return whether a node can listen on this address."""
+    try:
+        bind_socket(host, 0).close()
+    except FakeTriadError:
+        return False
+    return True
 
 
 def bind_socket(host: str, port: int) -> socket.socket:

@@ -171,7 +171,6 @@ def test_usage_lmstat_and_debug_log_show_vendor_from_license(
     assert all(" (acme) " in line for line in log)
 
 
-@needs_three_addresses
 def test_future_license_becomes_valid_when_wall_clock_jumps_forward(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -15,6 +15,7 @@ from fakeserver import FakeTriadError
 from fakeserver.__main__ import main
 from fakeserver.backends.network import ResolvedServerHost, find_local_host, list_local_hostids
 from fakeserver.backends.triad_config import TriadOptions, build_triad_config
+from fakeserver.http.ports import can_bind
 from palserver.model.roles import Role
 
 LOCAL_IP = "127.0.0.1"
@@ -144,7 +145,8 @@ def test_simulation_notice_is_printed_only_for_remote_hosts(
     args = ["--license", str(license_path), "--node", "primary", "--hostid", "9"]
     assert main([*args, "--state-dir", str(tmp_path / "state")]) == 2
     notice, *error_lines = capsys.readouterr().err.splitlines()
-    assert notice.startswith("Simulating lic2.example on 127.0.0.2, lic3.example on 127.0.0.3")
+    second, third = (host if can_bind(host) else LOCAL_IP for host in ("127.0.0.2", "127.0.0.3"))
+    assert notice.startswith(f"Simulating lic2.example on {second}, lic3.example on {third}")
     assert "--listen" in notice
     assert len(error_lines) == 1
 
