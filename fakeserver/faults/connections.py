@@ -8,6 +8,7 @@ import socket
 import struct
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 
 from fakeserver.faults.behavior import Delay, Delivery, Ending, PortState
 from fakeserver.http.ports import bind_socket
@@ -145,5 +146,6 @@ def reset_connection(transport: asyncio.Transport) -> None:
     """Close a connection with RST."""
     sock = transport.get_extra_info("socket")
     if sock is not None:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        with suppress(OSError):  # macOS raises EINVAL if the client has already reset it.
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     transport.abort()

@@ -142,6 +142,8 @@ class ConnectionListener:
     async def _connect(self, connection: socket.socket, *, peers_only: bool) -> None:
         connection.setblocking(False)
         try:
+            # On macOS, this fails after a reset. If asyncio tried first, it would leak a transport.
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             await self._loop.connect_accepted_socket(
                 lambda: self._protocol_factory(peers_only), connection, ssl=self._get_tls_context()
             )
