@@ -5,10 +5,12 @@ from __future__ import annotations
 import http.client
 import json
 import logging
+import socket
+import ssl
 import time
 import uuid
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any, cast
@@ -152,22 +154,13 @@ class FakeNode(FaultMethods):
             return None
         tls_context = create_peer_tls_context(self._process.settings)
         access_key = self._process.settings.credentials.access_key
-        connection = (
-            http.client.HTTPConnection(self.host, self.port, timeout=timeout)
-            if tls_context is None
-            else http.client.HTTPSConnection(
-                self.host, self.port, timeout=timeout, context=tls_context
-            )
-        )
+        headers = {"Authorization": f"Bearer {access_key}"} if access_key else {}
         try:
-            connection.request(
-                "GET", path, headers={"Authorization": f"Bearer {access_key}"} if access_key else {}
+            body: dict[str, Any] = json.loads(
+                _send_get((self.host, self.port), path, headers, tls_context, timeout)
             )
-            body: dict[str, Any] = json.loads(connection.getresponse().read())
         except (OSError, ValueError, http.client.HTTPException):
             return None
-        finally:
-            connection.close()
         return body
 
     def inside(self, path: str, *, as_owner: bool = False) -> dict[str, Any] | None:
@@ -341,6 +334,34 @@ class FakeNode(FaultMethods):
 
     def _record_event(self, name: str, facts: Any = None) -> None:
         self._append_to_journal(Entry(at_s=now_s(), node=self.role, name=name, facts=facts or {}))
+
+
+def _send_get(
+    address: tuple[str, int],
+    path: str,
+    headers: dict[str, str],
+    tls_context: ssl.SSLContext | None,
+    timeout_s: float,
+) -> bytes:
+    """Send a GET request, and return the response body.
+
+    This avoids ``HTTPConnection``, which HTTP mocks such as vcrpy and pook intercept.
+    """
+    if " " in path or not path.isprintable():
+        raise ValueError(f"Invalid path {path!r}.")
+    host, port = address
+    authority = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    lines = [f"GET {path or '/'} HTTP/1.1", f"Host: {authority}"]
+    lines += [f"{name}: {value}" for name, value in headers.items()]
+    with ExitStack() as stack:
+        sock = stack.enter_context(socket.create_connection(address, timeout_s))
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if tls_context is not None:
+            sock = stack.enter_context(tls_context.wrap_socket(sock, server_hostname=host))
+        sock.sendall("\r\n".join([*lines, "", ""]).encode("ascii"))
+        response = stack.enter_context(http.client.HTTPResponse(sock))
+        response.begin()
+        return response.read()
 
 
 def find_newest_master(statuses: dict[FakeNode, Any]) -> FakeNode | None:
