@@ -8,6 +8,7 @@ import gc
 import select
 import socket
 import ssl
+import sys
 import threading
 import warnings
 from collections.abc import Callable, Iterator
@@ -410,7 +411,8 @@ def test_reset_before_handshake_leaks_no_socket():
         is_connected.set()
         assert select.select([sock], [], [], WAIT_TIMEOUT_S)[0]
         with warnings.catch_warnings(record=True, action="always") as resource_warnings:
-            with pytest.raises(ConnectionError):
+            # On macOS, getpeername() fails with EINVAL before the handshake sees the reset.
+            with pytest.raises(OSError if sys.platform == "darwin" else ConnectionError):
                 TlsHandshake(ssl.create_default_context(), None).wrap_socket(sock, "localhost")
             gc.collect()
     assert [str(warning.message) for warning in resource_warnings] == []

@@ -18,8 +18,11 @@ def test_server_keeps_accepting_after_connection_resets(caplog):
 
     async def read_greeting_after_resets():
         """Start a server, reset 20 connections to it, and return what the next one receives."""
+        # asyncio sets TCP_NODELAY only if a socket's protocol is explicit, and this one's is not.
+        # On macOS, that call fails after a reset, and asyncio leaks the transport.
+        listener = socket.create_server(("127.0.0.1", 0))
         async with await asyncio.get_running_loop().create_server(
-            GreetingProtocol, "127.0.0.1", 0
+            GreetingProtocol, sock=listener
         ) as server:
             address = server.sockets[0].getsockname()
             for _ in range(20):
