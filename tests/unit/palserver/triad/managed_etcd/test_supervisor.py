@@ -275,6 +275,14 @@ def test_copy_of_machine_joins_only_once_peers_no_longer_hear_original(etcd, lis
     assert has_joined(etcd)
 
 
+def test_new_machine_names_running_member_that_it_would_replace(etcd):
+    form_peer_cluster(etcd, OTHER_MACHINE_ENTRY | {"ID": "171"})
+    etcd.gateway.responses[OTHER_MACHINES[0].url()] = OK
+    etcd.sample_flushes.return_value = make_samples(["ab"])
+    etcd.start()
+    assert f"{OTHER_MACHINES[0].url()}, because it is still running" in etcd.warning
+
+
 def test_outdated_data_is_deleted_before_rejoining(etcd):
     etcd.write_data()
     form_peer_cluster(etcd)
