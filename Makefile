@@ -19,7 +19,7 @@ $(shell test ! -e $(READY) || $(BIN)/python -c '' 2>/dev/null || rm -rf $(VENV))
 .DEFAULT_GOAL := help
 .PHONY: help venv venv-demo demo test test-short test-long test-unit test-compat etcd test-triad
 .PHONY: desktop-tools test-gui test-browser test-python-latest coverage lint lint-style lint-types
-.PHONY: lint-types-native lint-types-windows format docs bench clean
+.PHONY: lint-types-native lint-types-windows lint-types-macos format docs bench clean
 
 define HELP
 Usage: make TARGET      Each target installs what it needs. Times are for two cores.
@@ -32,7 +32,7 @@ Usage: make TARGET      Each target installs what it needs. Times are for two co
   test-triad          test three real servers on etcd (15 min)
   test-gui            test the Tk and Qt dialogs on a virtual screen
   test-browser        test the web console in Chromium
-  test-python-latest  run `make test` and a real triad on the newest Python and dependencies
+  test-python-latest  run the main suite and a real triad on the newest Python and dependencies
   coverage            measure the branch coverage of the main test suite
   lint                run ruff, import-linter and mypy
   format              format the code, and apply ruff's fixes
@@ -173,13 +173,13 @@ endif
 LATEST_VERSION := 3.15
 LATEST         := $(VENV)-latest
 
-# The development tools stay pinned, so that a new lint rule cannot fail this target.
+# The development tools stay pinned. The linters are left to `make test`, which has the same ones.
 test-python-latest: etcd
 	@python=$$(sh tools/install_python.sh $(LATEST_VERSION) "$$PWD/build") && \
 	    $(MAKE) --no-print-directory VENV=$(LATEST) PYTHON="$$python" venv
 	$(LATEST)/bin/python -m $(PIP_INSTALL) --upgrade --upgrade-strategy eager \
 	    --no-build-isolation --editable '.[cli,fakeserver,server,signing,tls]'
-	@$(MAKE) --no-print-directory VENV=$(LATEST) test EACH_PYTHON=1
+	@$(MAKE) --no-print-directory VENV=$(LATEST) test-short EACH_PYTHON=1
 	$(LATEST)/bin/python -m pytest -n 2 tests/system/etcd/test_installed_wheel.py
 
 # The report is printed even if a test fails.
@@ -195,7 +195,7 @@ coverage: $(VENV)/.compiled
 
 lint: lint-style lint-types
 
-lint-types: lint-types-native lint-types-windows
+lint-types: lint-types-native lint-types-windows lint-types-macos
 
 lint-style: $(READY)
 	$(BIN)/ruff check
@@ -208,6 +208,9 @@ lint-types-native: $(READY)
 
 lint-types-windows: $(READY)
 	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32
+
+lint-types-macos: $(READY)
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
 
 format: $(READY)
 	$(BIN)/ruff check --fix-only

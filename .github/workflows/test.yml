@@ -18,7 +18,7 @@ jobs:
       fail-fast: false
       matrix:
         targets: # the same targets as .ci/run
-          - test-archive docs lint-types-windows test-long EACH_PYTHON=1
+          - test-archive docs lint-types-windows lint-types-macos test-long EACH_PYTHON=1
           - test-python-latest
           - test-compat test-restart
           - test-triad
