@@ -10,7 +10,7 @@ import ssl
 import time
 import uuid
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any, cast
@@ -354,10 +354,11 @@ def _send_get(
     lines = [f"GET {path or '/'} HTTP/1.1", f"Host: {authority}"]
     lines += [f"{name}: {value}" for name, value in headers.items()]
     with ExitStack() as stack:
-        sock = stack.enter_context(socket.create_connection(address, timeout_s))
+        # httpretty's sockets are not context managers.
+        sock = stack.enter_context(closing(socket.create_connection(address, timeout_s)))
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if tls_context is not None:
-            sock = stack.enter_context(tls_context.wrap_socket(sock, server_hostname=host))
+            sock = stack.enter_context(closing(tls_context.wrap_socket(sock, server_hostname=host)))
         sock.sendall("\r\n".join([*lines, "", ""]).encode("ascii"))
         response = stack.enter_context(http.client.HTTPResponse(sock))
         response.begin()
