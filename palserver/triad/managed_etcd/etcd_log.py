@@ -103,6 +103,7 @@ def rejected_peer_alerts(host: str, log_text: str) -> list[Alert]:
     texts = [
         f"The etcd member on {host} is rejecting connections from {abbreviate_names(sources)},"
         f" because the source address does not match the peer's SERVER host. {advice}"
+        " If that machine is a copy of a server, stop it instead."
         for advice, sources in addresses_by_advice.items()
     ]
     return [Alert(kind="etcd", text=text) for text in texts]

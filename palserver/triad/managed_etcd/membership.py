@@ -72,6 +72,9 @@ async def ensure_member_is_silent(
     Unreadable metrics count as silence, or no machine could rejoin without them.
     """
     all_samples = await asyncio.gather(*(sample_flushes(peer, tls) for peer in peers))
+    if None in all_samples:
+        # Only the leader hears a follower. If it has just failed, its successor does by now.
+        all_samples += await asyncio.gather(*(sample_flushes(peer, tls) for peer in peers))
     if any(f"{int(entry['ID']):x}" in samples.sender_ids for samples in all_samples if samples):
         raise ConfigError(
             "Another machine with the same host name is still running that member.",

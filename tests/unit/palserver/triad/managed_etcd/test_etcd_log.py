@@ -101,3 +101,9 @@ def test_tail_is_limited_by_offset_and_size(tmp_path):
     path.write_bytes(b"\xff" * MAX_TAIL_BYTES + b"end")
     assert read_tail(path, MAX_TAIL_BYTES) == "end"
     assert len(read_tail(path, 0)) == MAX_TAIL_BYTES
+
+
+def test_rejected_address_may_be_copy_that_must_not_get_dns_record():
+    line = '{"remote-addr":"192.0.2.9:4711","error":"certificate is valid for lic3"}'
+    [alert] = rejected_peer_alerts("lic1", line)
+    assert "copy of a server, stop it" in alert.text

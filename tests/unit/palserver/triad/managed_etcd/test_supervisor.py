@@ -275,6 +275,14 @@ def test_copy_of_machine_joins_only_once_peers_no_longer_hear_original(etcd, lis
     assert has_joined(etcd)
 
 
+def test_copy_of_machine_checks_again_if_leader_fails_during_check(etcd):
+    form_peer_cluster(etcd, LOCAL_ENTRY | {"ID": "171"})
+    etcd.sample_flushes.side_effect = [None, make_samples(["1"]), None, make_samples(["ab"])]
+    etcd.start()
+    assert etcd.gateway.bodies("cluster/member/remove") == []
+    assert "is a copy" in etcd.warning
+
+
 def test_new_machine_names_running_member_that_it_would_replace(etcd):
     form_peer_cluster(etcd, OTHER_MACHINE_ENTRY | {"ID": "171"})
     etcd.gateway.responses[OTHER_MACHINES[0].url()] = OK
