@@ -239,8 +239,7 @@ class WebServer:
             try:
                 self._on_accept(*await loop.sock_accept(listener))
                 self._drain_backlog(listener)
-            except OSError:
-                # The client disconnected, or the system is out of descriptors or memory.
+            except ConnectionError:  # The client disconnected.
                 await asyncio.sleep(RETRY_INTERVAL_S)
             # sock_accept() need not yield while clients are waiting, so let other tasks run.
             await asyncio.sleep(0)

@@ -284,8 +284,6 @@ class EtcdSupervisor:
                 failure = await self._run_once()
             except PalError as error:
                 failure = f"cannot join the cluster. {error.message} {error.advice}"
-            except OSError as error:
-                failure = f"cannot be started: {explain(error)}."
             if not failure:
                 continue
             text = f"The etcd member on {self._local.host} {failure.strip()} Retrying."
@@ -302,13 +300,16 @@ class EtcdSupervisor:
         """
         await self._stop()  # An error may have left the previous process running.
         await self._wait_while_isolated()
-        await self._check_version()
-        command = self._configure(join=await self._prepare_join())
-        if self.divergence.is_outdated:
-            return f"cannot join the cluster. {etcd_log.OUTDATED_DATA_MESSAGE}"
-        credentials = self._credentials
-        self.trusted_keys = {member.public_key for member in self.members if member.public_key}
-        process = self._start(command)
+        try:
+            await self._check_version()
+            command = self._configure(join=await self._prepare_join())
+            if self.divergence.is_outdated:
+                return f"cannot join the cluster. {etcd_log.OUTDATED_DATA_MESSAGE}"
+            credentials = self._credentials
+            self.trusted_keys = {member.public_key for member in self.members if member.public_key}
+            process = self._start(command)
+        except OSError as error:
+            return f"cannot be started: {explain(error)}."
         log.info("Started %s as process %d. Log: %s", self._program, process.pid, self._log_path)
         bootstrap_task = self._start_task("verifying etcd's bootstrap", self._verify_bootstrap)
         try:

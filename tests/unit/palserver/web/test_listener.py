@@ -190,12 +190,14 @@ def test_burst_of_connections_is_accepted_in_few_loop_iterations(web, loop):
     assert not web.listener.backlog
 
 
-def test_failed_accept_is_retried_after_pause(web, loop):
+def test_failed_accept_is_logged_and_retried_after_pause(web, loop, caplog):
     web.listener.enqueue(OSError(errno.EMFILE, "Too many open files"))
     client = web.connect()
     assert client.request() is None
     loop.advance(RETRY_INTERVAL_S)
     assert client.read_response().status == 200
+    assert "Too many open files" in caplog.text
+    caplog.clear()  # The fixture fails on any logged error.
 
 
 def test_added_listener_accepts_connections(web, loop):

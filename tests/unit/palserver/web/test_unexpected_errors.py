@@ -39,10 +39,10 @@ def test_connection_without_address_is_closed_silently(start_web, loop, has_tls,
 
 @pytest.mark.parametrize("has_tls", [False, True])
 @pytest.mark.parametrize(
-    "error, logged", [(MemoryError, [MemoryError]), (OSError, [])], ids=["unexpected", "expected"]
+    "error, is_logged", [(MemoryError, True), (OSError, True), (ConnectionAbortedError, False)]
 )
 def test_failed_accepts_keep_no_socket_or_handshake_slot(
-    start_web, loop, caplog, monkeypatch, *, has_tls, error, logged
+    start_web, loop, caplog, monkeypatch, *, has_tls, error, is_logged
 ):
     monkeypatch.setattr(accept_queue, "HANDSHAKE_SLOTS", 2)
     web = start_web(has_tls=has_tls, max_sockets=2)
@@ -51,7 +51,7 @@ def test_failed_accepts_keep_no_socket_or_handshake_slot(
         loop.advance(4 * RETRY_INTERVAL_S)
     assert all(client.is_closed for client in clients)
     assert is_served(web, loop)
-    assert pop_logged_errors(caplog) == logged
+    assert pop_logged_errors(caplog) == ([error] if is_logged else [])
 
 
 def test_queued_socket_is_closed_if_its_admission_fails(monkeypatch):

@@ -96,14 +96,16 @@ def test_etcd_starts_after_error_in_preparation(etcd, caplog, owner, name):
         assert etcd.wait_for_next_process() <= RESUME_DELAY_S
 
 
-def test_crashed_etcd_is_restarted_despite_lasting_error(etcd, caplog):
+@pytest.mark.parametrize("error", [RuntimeError, OSError])
+def test_crashed_etcd_is_restarted_despite_lasting_error(etcd, caplog, error):
     etcd.write_data()
     etcd.start()
-    with patch.object(etcd_log, "explain_exit", side_effect=RuntimeError):
+    with patch.object(etcd_log, "explain_exit", side_effect=error):
         for _ in range(3):
             etcd.process.crash()
             assert etcd.wait_for_next_process() >= RESUME_DELAY_S
-    assert logged_errors(caplog) == [RuntimeError]
+    assert logged_errors(caplog) == [error]
+    assert etcd.supervisor.error_alerts
 
 
 @pytest.mark.parametrize("error", [RuntimeError, OSError])
