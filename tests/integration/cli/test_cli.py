@@ -24,7 +24,8 @@ from palclient import Client, cli, read_lmstat
 from palclient.cli import output
 from palclient.cli.config import run as run_config
 from palclient.environment import Environment
-from palclient.platforms import CONNECTION_REFUSED_DELAY_S
+from palclient.platforms.clock import monotonic
+from palclient.transport.connection import PooledConnection
 from tests.support.processes.children import (
     FAST_HEARTBEAT_S,
     ROOT,
@@ -250,22 +251,24 @@ def test_status_json_lists_nodes_and_holders(
 
 @pytest.mark.parametrize("json_option", [[], ["--json"]], ids=["text", "json"])
 def test_status_exits_with_5_and_lists_servers_if_none_responds(
-    json_option: list[str], capsys: pytest.CaptureFixture[str]
+    json_option: list[str], capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Two servers refuse the connection and one never responds. Each is listed with its cause."""
+    real_read = PooledConnection.read
+
+    def read_briefly(connection: PooledConnection, *arguments: int, **options: float) -> bytes:
+        """Shorten only this wait. A short --timeout could expire before the refusals are read."""
+        connection.deadline = monotonic() + 0.01
+        return real_read(connection, *arguments, **options)
+
+    monkeypatch.setattr(PooledConnection, "read", read_briefly)
     with ExitStack() as stack:
         ports = [stack.enter_context(faulty_servers.closed_port()) for _ in range(2)]
         ports.append(
             stack.enter_context(faulty_servers.StubServer(faulty_servers.never_responds)).port
         )
         servername = ",".join(f"{port}@127.0.0.1" for port in ports)
-        flags = [
-            "--servers",
-            servername,
-            "--timeout",
-            str(0.3 + CONNECTION_REFUSED_DELAY_S),
-            "--usage",
-        ]
+        flags = ["--servers", servername, "--timeout", str(WAIT_TIMEOUT_S), "--usage"]
         assert cli.main(["status", *flags, *json_option]) == 5
 
     stdout = capsys.readouterr().out
@@ -306,7 +309,7 @@ def read_until(stream: IO[str], pattern: str) -> None:
 
 
 def test_status_exits_with_6_without_quorum(capsys: pytest.CaptureFixture[str]) -> None:
-    with FakeTriad(features={"X": 1}, start=("primary",)) as triad:
+    with FakeTriad(features={"X": 1}, start=("primary",), heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         assert cli.main(["status", "--servers", triad.servername, "--usage"]) == 6
     assert "two of the three must be running" in capsys.readouterr().out
 

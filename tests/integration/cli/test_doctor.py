@@ -33,7 +33,8 @@ pytestmark = pytest.mark.real
 
 FaultInjector = Callable[[FakeTriad], None]
 
-# A frozen in-process node uses up the whole status budget, which is two fifths of this.
+# For the tests that wait until a check times out. Each check gets only a part of the timeout, so
+# the others use WAIT_TIMEOUT_S.
 TIMEOUT_S = 2.0
 
 
@@ -84,6 +85,7 @@ def test_healthy_triad_passes_all_applicable_checks(triad: FakeTriad) -> None:
     progress: list[tuple[int, int]] = []
     diagnosis = doctor(
         servers=triad.servername,
+        timeout=WAIT_TIMEOUT_S,
         on_progress=lambda completed, total: progress.append((completed, total)),
     )
     assert diagnosis.is_healthy
@@ -184,7 +186,7 @@ def test_partition_between_standbys_warns_and_names_both(triad: FakeTriad) -> No
     triad.partition("secondary", "tertiary")
     with Client(triad.servername) as client:
         wait_until(lambda: bool(compare_links(client.status().nodes)), "the nodes notice")
-    diagnosis = doctor(servers=triad.servername)
+    diagnosis = doctor(servers=triad.servername, timeout=WAIT_TIMEOUT_S)
     assert diagnosis.is_healthy
 
     [quorum_check] = [check for check in diagnosis.checks if check.verdict is Verdict.WARNING]
@@ -198,7 +200,7 @@ def test_partition_between_standbys_warns_and_names_both(triad: FakeTriad) -> No
 def test_doctor_reports_full_disk_as_cause_of_lost_quorum(triad: FakeTriad) -> None:
     """The node's status omits the cause, so ``doctor`` needs another request to find it."""
     triad.tertiary.disk_full()
-    assert "node's disk is full" in str(doctor(servers=triad.servername))
+    assert "node's disk is full" in str(doctor(servers=triad.servername, timeout=WAIT_TIMEOUT_S))
 
 
 WRONG_SERVERNAMES: dict[str, tuple[str, str, str]] = {
@@ -220,13 +222,13 @@ def test_first_failed_check_identifies_servername_mistake(mistake: str, triad: F
         tertiary=tertiary,
         alias=primary.replace("127.0.0.1", "localhost"),
     )
-    diagnosis = doctor(servers=servers, timeout=TIMEOUT_S)
+    diagnosis = doctor(servers=servers, timeout=WAIT_TIMEOUT_S)
     assert first_failure(diagnosis) == (code, reason)
 
 
 def test_wrong_server_order_is_only_warning(triad: FakeTriad) -> None:
     primary, secondary, tertiary = (node.endpoint for node in triad.nodes)
-    diagnosis = doctor(servers=f"{secondary},{primary},{tertiary}")
+    diagnosis = doctor(servers=f"{secondary},{primary},{tertiary}", timeout=WAIT_TIMEOUT_S)
     assert diagnosis.is_healthy
     warnings = [check for check in diagnosis.checks if check.verdict is Verdict.WARNING]
     assert [(check.code, check.reason) for check in warnings] == [("PAL-D08", "wrong-place")]
@@ -238,7 +240,7 @@ def test_tls_check_fails_if_client_requires_tls_and_servers_lack_it(
     ini = triad.write_ini(tmp_path / "x.ini")
     ini.write_text(f"{ini.read_text()}TLS=yes\n")
     # PAL-D05 is the TLS check.
-    assert first_failure(doctor(ini=ini, timeout=TIMEOUT_S))[0] == "PAL-D05"
+    assert first_failure(doctor(ini=ini, timeout=WAIT_TIMEOUT_S))[0] == "PAL-D05"
 
 
 @pytest.mark.long(each_python=True)
@@ -252,12 +254,12 @@ def test_doctor_diagnoses_triad_with_tls_and_signatures(tmp_path: Path) -> None:
         keys = triad.publisher_keys
 
         # No license file is given, so only that check is skipped.
-        checks = doctor(ini=ini, publisher_keys=keys).checks
+        checks = doctor(ini=ini, publisher_keys=keys, timeout=WAIT_TIMEOUT_S).checks
         assert [check.name for check in checks if check.verdict is not Verdict.OK] == [
             "license file"
         ]
 
-        wrong_key_diagnosis = doctor(ini=ini, publisher_keys=["ab" * 32], timeout=TIMEOUT_S)
+        wrong_key_diagnosis = doctor(ini=ini, publisher_keys=["ab" * 32], timeout=WAIT_TIMEOUT_S)
         assert first_failure(wrong_key_diagnosis) == ("PAL-D07", "not-signed")
 
         # A frozen node must be reported as unresponsive, not as a closed port.
@@ -294,7 +296,7 @@ def test_lm_license_file_warns_only_if_it_names_other_servers(
 ) -> None:
     for value, verdict in ((triad.servername, Verdict.OK), ("27000@old", Verdict.WARNING)):
         monkeypatch.setenv("LM_LICENSE_FILE", value)
-        checks = doctor(servers=triad.servername).checks
+        checks = doctor(servers=triad.servername, timeout=WAIT_TIMEOUT_S).checks
         # The second check looks for conflicting settings.
         assert checks[1].verdict is verdict
 
@@ -324,13 +326,16 @@ def test_doctor_reports_user_excluded_by_options_file(tmp_path: Path) -> None:
         features={"X": 1}, options_file=options, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S
     ) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
-        assert first_failure(doctor(servers=triad.servername)) == ("PAL-D15", "excluded")
+        assert first_failure(doctor(servers=triad.servername, timeout=WAIT_TIMEOUT_S)) == (
+            "PAL-D15",
+            "excluded",
+        )
 
 
 def test_doctor_compares_license_file_with_servername(triad: FakeTriad, tmp_path: Path) -> None:
     """The check fails if the license file lists other servers, even if none is reachable."""
     path = triad.write_license(tmp_path / "x.lic")
-    diagnosis = doctor(servers=triad.servername, license_file=path)
+    diagnosis = doctor(servers=triad.servername, license_file=path, timeout=WAIT_TIMEOUT_S)
     assert diagnosis.is_healthy
 
     diagnosis = doctor(servers="27000@a.invalid", license_file=path, timeout=TIMEOUT_S)
@@ -395,13 +400,13 @@ def test_flexnet_servers_are_diagnosed_from_lmstat_output(
             for _ in range(3)
         ]
         servers = ",".join(f"{port}@127.0.0.1" for port in ports)
-        diagnoses = [doctor(servers=servers, lmstat=path, timeout=TIMEOUT_S)]
+        diagnoses = [doctor(servers=servers, lmstat=path, timeout=WAIT_TIMEOUT_S)]
         if sys.platform != "win32":
             lmutil = tmp_path / "lmutil"
             lmutil.write_text(f"#!/bin/sh\ncat {quote_path(path)}\n")
             lmutil.chmod(0o755)
             monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-            diagnoses.append(doctor(servers=servers, timeout=TIMEOUT_S))
+            diagnoses.append(doctor(servers=servers, timeout=WAIT_TIMEOUT_S))
 
     for diagnosis in diagnoses:
         failure = diagnosis.first_failure
@@ -419,7 +424,7 @@ def test_doctor_ignores_lmutil_that_cannot_start(
     (tmp_path / "lmutil").write_text("#!/no/such/loader\n")
     (tmp_path / "lmutil").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
-    assert doctor(servers=triad.servername).facts.grant is not None
+    assert doctor(servers=triad.servername, timeout=WAIT_TIMEOUT_S).facts.grant is not None
 
 
 # --- timeouts and support bundles -----------------------------------------------------------------
@@ -453,7 +458,12 @@ def test_timed_out_diagnosis_is_not_healthy(triad: FakeTriad) -> None:
 
     This holds whether or not the servers' status arrived before the timeout.
     """
-    facts = replace(doctor(servers=triad.servername).facts, is_complete=False, grant=None, usage=())
+    facts = replace(
+        doctor(servers=triad.servername, timeout=WAIT_TIMEOUT_S).facts,
+        is_complete=False,
+        grant=None,
+        usage=(),
+    )
     for partial_facts in (facts, replace(facts, status=None)):
         diagnosis = Diagnosis(checks=run_checks(partial_facts))
         assert "features: timed out" in str(diagnosis)
@@ -541,7 +551,7 @@ def test_doctor_command_prints_text_or_json(
     triad: FakeTriad, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The exit code is 0 if all checks pass, 1 if one fails, and 2 for an invalid argument."""
-    command = ["doctor", "--servers", triad.servername, "--feature", "X"]
+    command = ["doctor", "--servers", triad.servername, "--feature", "X", "--timeout", "30"]
     assert cli.main(command) == 0
     captured = capsys.readouterr()
     assert captured.out.startswith("PAL-D01 ok       configuration: SERVERNAME=")

@@ -167,7 +167,7 @@ def test_lease_keeps_exactly_one_seat_through_failovers(
     """The primary is killed and restarted, then paused and resumed: four changes of master."""
     events: list[Event] = []
     with (
-        FakeTriad(features={"X": 3}) as triad,
+        FakeTriad(features={"X": 3}, heartbeat_s=FAST_HEARTBEAT_S) as triad,
         Client(ini=triad.write_ini(tmp_path / "palclient.ini"), on_event=events.append) as client,
     ):
         triad.wait_until_serving(WAIT_TIMEOUT_S)
@@ -399,7 +399,7 @@ def test_checkout_times_out_on_silent_and_slow_servers(
 def test_checkout_raises_no_quorum_when_only_one_node_runs(
     make_client: Callable[[str], Client],
 ) -> None:
-    with FakeTriad(features={"X": 3}, start=("secondary",)) as triad:
+    with FakeTriad(features={"X": 3}, start=("secondary",), heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         with pytest.raises(NoQuorum) as caught:
             make_client(triad.servername).checkout("X", timeout=0.8)
         assert_error_lists_all_servers(caught.value, triad.servername)

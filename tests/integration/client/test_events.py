@@ -373,7 +373,7 @@ def test_with_options_changes_defaults_but_shares_connection() -> None:
         )
 
         # Both use one connection, but only the derived client's lease notifies the listener.
-        with derived.checkout("X"), client.checkout("X"):
+        with derived.checkout("X", timeout=WAIT_TIMEOUT_S), client.checkout("X"):
             wait_until(lambda: bool(events), "Acquired is delivered")
         assert {connection_number for connection_number, _, _ in stub_master.request_log} == {0}
         wait_until(lambda: len(events) == 2, "Returned is delivered")

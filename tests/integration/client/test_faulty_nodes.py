@@ -24,6 +24,7 @@ from palclient import (
     NoQuorum,
     NoServerReachable,
     ProtocolError,
+    RetryPolicy,
     TriadUnavailable,
 )
 from palclient.events import Event
@@ -349,7 +350,8 @@ def test_unsupported_protocol_version_raises_without_retry() -> None:
     node = ScriptedNode(role="primary", problem="unsupported-version")
     with (
         stub_triad(node, node, node) as (servers, servername),
-        Client(servername) as client,
+        # After the default stagger of 50 ms, the client would also try the next node.
+        Client(servername, retry=RetryPolicy(stagger_s=WAIT_TIMEOUT_S)) as client,
     ):
         with pytest.raises(ProtocolError, match="unsupported version") as caught:
             client.checkout("X")

@@ -176,7 +176,9 @@ def test_future_license_becomes_valid_when_wall_clock_jumps_forward(
 ) -> None:
     """A machine may get the right time only after it has started its servers."""
     file = write_license(tmp_path, LICENSE)
-    with FakeTriad(license_file=file, ports=(0, 0, 0), in_process=True) as triad:
+    with FakeTriad(
+        license_file=file, ports=(0, 0, 0), in_process=True, heartbeat_s=FAST_HEARTBEAT_S
+    ) as triad:
         master = triad.wait_until_serving(15.0)
         # The feature COMING starts in the year 2999.
         assert checkout_code(master, "ann", feature="COMING") == NOT_STARTED
@@ -276,7 +278,10 @@ def test_mismatched_server_line_order_falls_back_to_alphabetical(
     reordered = write_license(tmp_path, "".join([*lines[::-1], rest]), "there.dat")
 
     with FakeTriad(
-        license_file=[original, reordered, original], ports=(0, 0, 0), hosts=["127.0.0.1"] * 3
+        license_file=[original, reordered, original],
+        ports=(0, 0, 0),
+        hosts=["127.0.0.1"] * 3,
+        heartbeat_s=SLOW_HEARTBEAT_S,
     ) as triad:
         triad.wait_until_serving(15.0)
         for node in triad.nodes:
@@ -318,6 +323,7 @@ def test_usage_counts_all_holders_after_failover_to_smaller_license(
             ports=(0, 0, 0),
             hosts=["127.0.0.1"] * 3,
             in_process=True,
+            heartbeat_s=FAST_HEARTBEAT_S,
         ) as triad,
         Client(triad.servername) as client,
     ):
@@ -418,7 +424,7 @@ def test_log_and_status_report_files_that_differ_between_nodes(
 def test_server_line_without_port_uses_default_port_range(tmp_path: Path) -> None:
     lines = "".join(f"SERVER {host} {hostid}\n" for host, hostid in LOOPBACK_SERVERS)
     file = write_license(tmp_path, f"{lines}VENDOR palisade\nFEATURE X palisade 1.0 permanent 1\n")
-    with FakeTriad(license_file=file) as triad:
+    with FakeTriad(license_file=file, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         triad.wait_until_serving(15.0)
         assert all(27000 <= node.port <= 27009 for node in triad.nodes)
         with Client(servers="@127.0.0.1,@127.0.0.2,@127.0.0.3") as client, client.checkout("X"):
@@ -583,6 +589,7 @@ def test_different_server_line_settings_are_reported_without_reordering(
         ports=(0, 0, 0),
         hosts=["127.0.0.1"] * 3,
         in_process=True,
+        heartbeat_s=SLOW_HEARTBEAT_S,
     ) as triad:
         triad.wait_until_serving(15.0)
         with Client(triad.servername) as client:

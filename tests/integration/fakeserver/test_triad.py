@@ -526,7 +526,7 @@ def test_running_and_frozen_nodes_exit_when_parent_is_killed() -> None:
 
 def test_nodes_outlive_starting_thread_and_exit_on_close() -> None:
     """Linux sends the parent-death signal when the spawning thread exits, not its process."""
-    triad = FakeTriad(features={"X": 5})
+    triad = FakeTriad(features={"X": 5}, heartbeat_s=SLOW_HEARTBEAT_S)
     with ThreadPoolExecutor(1) as pool:
         pool.submit(triad.__enter__).result(REQUEST_TIMEOUT_S)
     try:

@@ -6,6 +6,7 @@ import pytest
 
 from fakeserver import FakeTriad
 from palclient import Client, Holder, SeatsTaken, cli, read_license_file
+from tests.support.processes.children import SLOW_HEARTBEAT_S
 
 BASE_FLAGS = ["--servers", "1@a,1@b,1@c", "--hostids", "ANY,ANY,ANY", "--feature", "X=1"]
 VENDOR_STRING = "Größe=XL; FEATURE #2 \\"
@@ -29,7 +30,11 @@ def test_floating_and_borrowed_leases_follow_license_terms(license_path, signed)
     expected_terms = date(2999, 1, 31), VENDOR_STRING
 
     with FakeTriad(
-        license_file=license_path, ports=(0, 0, 0), in_process=True, signed=signed
+        license_file=license_path,
+        ports=(0, 0, 0),
+        in_process=True,
+        signed=signed,
+        heartbeat_s=SLOW_HEARTBEAT_S,
     ) as triad:
         key_options = {"publisher_keys": triad.publisher_keys} if signed else {}
         with Client(triad.servername, **key_options) as client:

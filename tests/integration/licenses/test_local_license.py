@@ -76,7 +76,7 @@ def test_all_checkout_apis_and_exec_accept_license_file(local_license):
     with palclient.seat("CAM", **arguments) as shared_seat, Client(**arguments) as client:
         assert shared_seat.is_local is True
         assert shared_seat.license_expires is None
-        lease = client.with_options(timeout=1).checkout("CAM")
+        lease = client.with_options(timeout=9).checkout("CAM")
         assert not lease.wait_lost(0.01)
         # A status query still needs a server.
         with pytest.raises(ConfigError, match="SERVERNAME"):

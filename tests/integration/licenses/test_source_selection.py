@@ -30,7 +30,7 @@ from palclient.core import renewal
 from palclient.platforms.clock import monotonic
 from palclient.runtime.blocking_runner import run
 from tests.support.fixtures.license_sources import start_one_seat_server
-from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
+from tests.support.processes.children import SLOW_HEARTBEAT_S, WAIT_TIMEOUT_S, wait_until
 from tests.support.processes.servers import HOST, new_checkout_id
 from tests.support.stubs import faulty_servers
 
@@ -561,7 +561,7 @@ def test_unreferenced_trial_lease_is_finalized_without_cycle_collector(local_lic
         gc.enable()
 
 
-@pytest.mark.triad(features={"CAM": 1}, signed=True)
+@pytest.mark.triad(features={"CAM": 1}, signed=True, heartbeat_s=SLOW_HEARTBEAT_S)
 def test_local_license_and_triad_fixtures_support_trial_to_server_switch(local_license, triad):
     """The two pytest fixtures share a publisher key, so one checkout can trust both."""
     assert local_license.publisher_keys == list(triad.publisher_keys)

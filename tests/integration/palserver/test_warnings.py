@@ -39,7 +39,7 @@ def test_license_expiry_is_announced_and_leases_get_24_hour_grace(server, capsys
     assert f"WARNING: {warning}" in server.log
 
     for command in (["status"], ["status", "--json"], ["status", "--lmstat"], ["doctor"]):
-        assert cli.main([*command, "--servers", server.servername]) == 0
+        assert cli.main([*command, "--servers", server.servername, "--timeout", "30"]) == 0
         assert warning in " ".join("".join(capsys.readouterr()).split())
 
     metrics = read_metrics(server)

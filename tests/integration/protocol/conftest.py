@@ -19,7 +19,8 @@ def fakeserver(directory):
     files = {"license_file": directory / "license.dat", "options_file": directory / "acme.opt"}
     files["license_file"].write_text("\n".join([*lines, ""]))
     files["options_file"].write_text(OPTIONS)
-    with FakeTriad(**files, ports=[0, 0, 0], heartbeat_s=0.3, ttl_s=TTL_S) as triad:
+    # The master must outlast a stall, but a slower heartbeat also raises the shortest TTL.
+    with FakeTriad(**files, ports=[0, 0, 0], heartbeat_s=0.6, ttl_s=TTL_S) as triad:
         yield (
             ProtocolClient(triad.wait_until_serving(WAIT_TIMEOUT_S).port),
             ProtocolClient(triad.tertiary.port),

@@ -293,7 +293,7 @@ threading.Event().wait(60)
 @pytest.mark.parametrize("start_method", ["fork", "forkserver", "spawn"])
 def test_worker_releases_seat_when_parent_is_killed(start_method: str) -> None:
     """A multiprocessing worker outlives a killed parent, and must not hold its seat forever."""
-    with FakeTriad(features={"F": 1}, in_process=True) as triad:
+    with FakeTriad(features={"F": 1}, in_process=True, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_for_master(WAIT_TIMEOUT_S)
         with PythonProcess(WORKER_HOLDS_SEAT_PROGRAM, triad.servername, start_method) as parent:
             parent.wait_for_line("held")

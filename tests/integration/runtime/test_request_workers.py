@@ -167,7 +167,7 @@ from fakeserver import FakeTriad
 from palclient import Client
 
 def work():
-    with FakeTriad(features={"X": 1}, in_process=True) as triad:
+    with FakeTriad(features={"X": 1}, in_process=True, heartbeat_s=2) as triad:
         with Client(triad.servername, timeout=40) as client, client.checkout("X"):
             assert httpx.get("http://api.test/").status_code == 204
 

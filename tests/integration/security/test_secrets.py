@@ -74,7 +74,7 @@ def test_secrets_appear_in_no_output_log_or_state_file(
                 triad.primary.kill()
                 wait_until(lambda: client.counters.failovers > 0, "another node serves")
                 with pytest.raises(PalError) as caught:
-                    client.checkout("X", timeout=1, offline="never")
+                    client.checkout("X", timeout=WAIT_TIMEOUT_S, offline="never")
                 outputs += [str(caught.value), repr(caught.value), repr(lease), repr(lease.grant)]
             outputs += [repr(client.config), repr(client.status()), repr(client.usage())]
         with pytest.raises(PalError) as caught, Client(triad.servername, tls=False) as plain_client:

@@ -18,7 +18,7 @@ import fakeserver
 from fakeserver import FakeTriad
 from palclient import AsyncClient, Client, SeatsTaken
 from palserver.licensing.handlers.usage_report import MAX_PAGE_ENTRIES
-from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
+from tests.support.processes.children import SLOW_HEARTBEAT_S, WAIT_TIMEOUT_S, wait_until
 
 SERVERS = "27000@a,27001@b,27002@c"
 FIRST_ID, SECOND_ID, THIRD_ID = (f"00000000-0000-4000-8000-{number:012}" for number in range(3))
@@ -87,10 +87,13 @@ def strip_volatile_fields(body: object) -> object:
     return [strip_volatile_fields(item) for item in body] if isinstance(body, list) else body
 
 
-def test_mock_responses_match_those_of_running_master() -> None:
+def test_mock_responses_match_those_of_running_master(monkeypatch: pytest.MonkeyPatch) -> None:
     """The in-memory handler from ``fakeserver.answer`` must behave like a FakeTriad over HTTP."""
+    monkeypatch.setattr("fakeserver.mock_master.DEFAULT_HEARTBEAT_S", SLOW_HEARTBEAT_S)
     mock = httpx.MockTransport(fakeserver.answer({"X": 2}, ttl_s=30.0))
-    with FakeTriad(features={"X": 2}, ttl_s=30.0, in_process=True) as triad:
+    with FakeTriad(
+        features={"X": 2}, ttl_s=30.0, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S
+    ) as triad:
         master = triad.wait_until_serving(WAIT_TIMEOUT_S)
         with httpx.Client() as http, httpx.Client(transport=mock) as mock_http:
             node_responses = list(replay_requests(http, f"http://{master.host}:{master.port}"))

@@ -22,6 +22,7 @@ pytestmark = pytest.mark.real
 )
 def test_drop_syn_makes_new_and_open_connections_time_out(triad: FakeTriad) -> None:
     with connect(triad.primary) as open_connection:
+        assert responds_to_status(triad.primary)  # By now, it has accepted the first connection.
         triad.primary.drop_syn()
         # The fault fills the listen backlog, which must still be full on a second attempt.
         for _ in range(2):

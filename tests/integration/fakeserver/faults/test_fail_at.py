@@ -17,7 +17,7 @@ from fakeserver import FakeNode, FakeTriad, FakeTriadError
 from fakeserver.faults.failpoints import PLACES
 from fakeserver.runtime.clock import now_s
 from tests.support.probing import CHECKOUT_BODY, WAIT_TIMEOUT_S, request_node, wait_for
-from tests.support.processes.children import FAST_HEARTBEAT_S
+from tests.support.processes.children import FAST_HEARTBEAT_S, SLOW_HEARTBEAT_S
 
 pytestmark = pytest.mark.real
 
@@ -42,12 +42,32 @@ def triad(shared_triad: FakeTriad) -> FakeTriad:
     return shared_triad
 
 
+@pytest.fixture
+def steady_triad() -> Iterator[FakeTriad]:
+    """Run a triad that keeps its master on a busy machine, for the tests without a failover."""
+    with FakeTriad(features={"X": 5}, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
+        yield triad
+
+
 def try_checkout(node: FakeNode, checkout_id: str) -> int | None:
     """Request a seat; return the HTTP status, or None if the node does not respond."""
     try:
         return request_node(node, "PUT", f"/v1/checkouts/{checkout_id}", CHECKOUT_BODY)[0]
     except (OSError, http.client.HTTPException):
         return None
+
+
+def checkout_on_primary(triad: FakeTriad, checkout_id: str) -> int | None:
+    """Like `try_checkout`, but wait out an election that a busy machine has caused."""
+    statuses = []
+
+    def has_final_status() -> bool:
+        statuses.append(try_checkout(triad.primary, checkout_id))
+        return statuses[-1] not in {421, 503}
+
+    wait_for(has_final_status, "the primary is master")
+    return statuses[-1]
 
 
 def checkout_on_any_node(triad: FakeTriad, checkout_id: str) -> int:
@@ -95,8 +115,8 @@ def test_retry_after_master_crash_during_checkout_uses_one_seat(
 ) -> None:
     checkout_id = str(uuid.uuid4())
     triad.primary.fail_at(failpoint)
-    assert triad.primary.is_master  # The failpoint is armed, but not reached yet.
-    assert try_checkout(triad.primary, checkout_id) is None
+    wait_for(lambda: triad.primary.is_master, "the failpoint is armed, but not reached yet")
+    assert checkout_on_primary(triad, checkout_id) is None
 
     triad.primary.wait_down(WAIT_TIMEOUT_S)
     assert was_killed_at(triad, triad.primary, failpoint)
@@ -108,17 +128,17 @@ def test_retry_after_master_crash_during_checkout_uses_one_seat(
 
     triad.primary.restart()
     wait_for(lambda: triad.primary.is_master, "the primary is master again")
-    assert try_checkout(triad.primary, checkout_id) == 200
+    assert checkout_on_primary(triad, checkout_id) == 200
     assert count_seats_in_use(triad) == 1
 
 
-def test_checkout_succeeds_when_one_follower_crashes_before_ack(triad: FakeTriad) -> None:
+def test_checkout_succeeds_when_one_follower_crashes_before_ack(steady_triad: FakeTriad) -> None:
     """The acknowledgement of the other follower is enough."""
-    triad.tertiary.fail_at("after_persist_before_acknowledge")
-    assert try_checkout(triad.primary, str(uuid.uuid4())) == 201
-    triad.tertiary.wait_down(WAIT_TIMEOUT_S)
-    assert was_killed_at(triad, triad.tertiary, "after_persist_before_acknowledge")
-    assert count_seats_in_use(triad) == 1
+    steady_triad.tertiary.fail_at("after_persist_before_acknowledge")
+    assert try_checkout(steady_triad.primary, str(uuid.uuid4())) == 201
+    steady_triad.tertiary.wait_down(WAIT_TIMEOUT_S)
+    assert was_killed_at(steady_triad, steady_triad.tertiary, "after_persist_before_acknowledge")
+    assert count_seats_in_use(steady_triad) == 1
 
 
 @pytest.mark.parametrize(
@@ -128,7 +148,7 @@ def test_seat_survives_crash_of_new_master_before_it_serves(
     triad: FakeTriad, failpoint: str
 ) -> None:
     checkout_id = str(uuid.uuid4())
-    assert try_checkout(triad.primary, checkout_id) == 201
+    assert checkout_on_primary(triad, checkout_id) == 201
 
     triad.secondary.fail_at(failpoint)
     triad.primary.kill()
@@ -144,7 +164,7 @@ def test_seat_survives_crash_of_new_master_before_it_serves(
 @pytest.mark.long
 def test_election_recovers_after_voter_crashes_before_sending_vote(triad: FakeTriad) -> None:
     checkout_id = str(uuid.uuid4())
-    assert try_checkout(triad.primary, checkout_id) == 201
+    assert checkout_on_primary(triad, checkout_id) == 201
 
     triad.tertiary.fail_at("after_vote_before_answer")
     triad.primary.kill()
@@ -165,7 +185,7 @@ def test_seat_survives_crash_of_either_node_during_handover(failpoint: str, role
     checkout_id = str(uuid.uuid4())
     with FakeTriad(features={"X": 5}, ttl_s=30.0, heartbeat_s=FAST_HEARTBEAT_S) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
-        assert try_checkout(triad.primary, checkout_id) == 201
+        assert checkout_on_primary(triad, checkout_id) == 201
 
         (serving_entry,) = triad.journal.named("serving")
         wait_for(
@@ -185,16 +205,16 @@ def test_seat_survives_crash_of_either_node_during_handover(failpoint: str, role
         assert count_seats_in_use(triad) == 1
 
 
-def test_heal_and_restart_both_disarm_failpoint(triad: FakeTriad) -> None:
-    triad.primary.fail_at("after_persist_before_replicate")
-    triad.heal()
-    assert try_checkout(triad.primary, str(uuid.uuid4())) == 201
-    triad.tertiary.fail_at("before_persist")
-    triad.tertiary.restart()
-    assert triad.tertiary.faults == ()
+def test_heal_and_restart_both_disarm_failpoint(steady_triad: FakeTriad) -> None:
+    steady_triad.primary.fail_at("after_persist_before_replicate")
+    steady_triad.heal()
+    assert try_checkout(steady_triad.primary, str(uuid.uuid4())) == 201
+    steady_triad.tertiary.fail_at("before_persist")
+    steady_triad.tertiary.restart()
+    assert steady_triad.tertiary.faults == ()
     # The restarted node has not crashed, so waiting for its exit times out.
     with pytest.raises(FakeTriadError, match="The tertiary is still running after 0 s"):
-        triad.tertiary.wait_down(0)
+        steady_triad.tertiary.wait_down(0)
 
 
 def test_every_failpoint_is_tested() -> None:

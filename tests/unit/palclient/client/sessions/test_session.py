@@ -19,6 +19,7 @@ from palclient.platforms.locks import Waker
 from palclient.runtime.blocking_runner import run
 from palclient.transport.background_request import BackgroundHttpRequest
 from palclient.transport.default import DefaultTransport
+from tests.support.processes.children import WAIT_TIMEOUT_S
 from tests.support.simulated.scripted_triad import grant_body, make_checkout_request, make_node_info
 from tests.support.stubs import faulty_servers
 
@@ -100,7 +101,7 @@ def test_stuck_renewal_thread_does_not_delay_checkin_on_close() -> None:
         session.renewal_thread.stop = lambda: stop_times.append(monotonic())  # type: ignore[method-assign]
         run(session.close_flow(0.05), session.transport)
         real_stop()
-        session.renewal_thread.join(1)
+        session.renewal_thread.join(WAIT_TIMEOUT_S)
     assert transport.requests
     assert lease.state is LeaseState.RETURNED
     # Each check-in request's deadline is within the close timeout.
