@@ -34,3 +34,12 @@ def patch_computer_identity(monkeypatch, computer):
     patch_function(monkeypatch, "read_firmware_uuid", lambda: computer["uuid"])
     patch_function(monkeypatch, "read_machine_id", lambda: computer["machine_id"])
     patch_function(monkeypatch, "machine_ids", tuple)
+
+
+def is_json_subset(old, new):
+    """Return whether two JSON values are equal, ignoring fields that only ``new`` has."""
+    if isinstance(old, dict):
+        return all(name in new and is_json_subset(value, new[name]) for name, value in old.items())
+    if isinstance(old, list):
+        return len(old) == len(new) and all(map(is_json_subset, old, new))
+    return old == new

@@ -9,6 +9,7 @@ import tempfile
 import pytest
 
 from tests.compat.stored_state import (
+    is_json_subset,
     load_etcd_fixture,
     read_metadata,
     unit_command,
@@ -45,15 +46,6 @@ pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
 def fixture_dir(request):
     """The files that an earlier release's palserver wrote."""
     return STORED_FIXTURES_DIR / request.param / "server"
-
-
-def is_json_subset(old, new):
-    """Return whether two JSON values are equal, ignoring fields that only ``new`` has."""
-    if isinstance(old, dict):
-        return all(name in new and is_json_subset(value, new[name]) for name, value in old.items())
-    if isinstance(old, list):
-        return len(old) == len(new) and all(map(is_json_subset, old, new))
-    return old == new
 
 
 def test_single_server_restores_released_seats_queue_and_history(fixture_dir, tmp_path):
