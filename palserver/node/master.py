@@ -111,7 +111,6 @@ class MasterRequestProcessor:
         self._is_stepping_down = False
         self._expiry_timer: asyncio.Handle | None = None
         self._expiry_deadline = timing.NEVER
-        self._has_expiry_failed = False
         self._errors = TaskErrorLog()
         self._counted_ahead: tuple[HeldSeatCounts, Sequence[Record]] | None = None
         self._table.set_features(config.features)
@@ -234,11 +233,7 @@ class MasterRequestProcessor:
             # The timer is overdue: event loop timers pause while the machine is suspended.
             self._expiry_timer.cancel()
             self._expire_leases()
-        elif self._has_expiry_failed:
-            # The due leases may have left the schedule. A new service schedules them again.
-            self._has_expiry_failed = False
-            self.service = self._create_service(config)
-            self._schedule_expiry()
+        self._schedule_expiry()  # An error may have left no timer.
         retention_s = timing.with_drift_margin_s(max(config.ttl_s, timing.MIN_TOMBSTONE_LIFETIME_S))
         self._table.prune_tombstones(before=clock.elapsed_s() - retention_s)
 
@@ -380,9 +375,8 @@ class MasterRequestProcessor:
     def _on_expiry_due(self) -> None:
         try:
             self._expire_leases()
-        except Exception as error:  # noqa: BLE001 - reported
+        except Exception as error:  # noqa: BLE001 - the next request or tick sets a new timer
             self._errors.report("expiring leases", error)
-            self._has_expiry_failed = True
 
     def _expire_leases(self) -> None:
         self._expiry_deadline = timing.NEVER

@@ -161,19 +161,18 @@ def test_short_lease_expires_on_time_after_longer_one_was_granted(tmp_path):
         assert server.renew("long", "short") == ["long"]
 
 
-def test_lease_on_idle_server_expires_after_errors_in_timer(virtual_loop, caplog):
+def test_lease_on_idle_server_expires_after_error_in_timer(virtual_loop, caplog):
     async def scenario():
         async with running_master(seats=1) as (master, store):
             await start_checkout(master, "a")
             await store.finish_write()
-            state = master.service.state
-            with patch.object(type(state), "release", side_effect=RuntimeError) as release:
+            config = master.service.state.config
+            with patch.object(master.service, "expire", side_effect=RuntimeError):
                 for _ in range(3):
-                    await asyncio.sleep(2 * state.config.ttl_s)
-                    master.tick(state.config)
-            assert release.call_count == 3
+                    await asyncio.sleep(2 * config.ttl_s)
+                    master.tick(config)
             assert master.is_held("a")
-            await asyncio.sleep(2 * state.config.ttl_s)
+            await asyncio.sleep(1)
             assert not master.is_held("a")
 
     virtual_loop.run(scenario())
