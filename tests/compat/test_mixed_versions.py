@@ -82,8 +82,9 @@ def test_client_and_fake_triad_of_different_versions_interoperate(
 @pytest.mark.parametrize(
     "commit,old_side",
     [
-        *((commit, "client") for commit in RELEASES),
-        *((commit, "server") for commit in SERVER_RELEASES),
+        # Each run takes 8 s, so CI omits the releases between 0.14.0 and the latest.
+        *((commit, "client") for commit in for_live_triads(RELEASES, oldest=15)),
+        *((commit, "server") for commit in for_live_triads(SERVER_RELEASES, oldest=13)),
     ],
 )
 def test_client_and_palserver_of_different_versions_interoperate(commit, old_side, tmp_path):
