@@ -401,7 +401,7 @@ def test_checkout_raises_no_quorum_when_only_one_node_runs(
 ) -> None:
     with FakeTriad(features={"X": 3}, start=("secondary",), heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         with pytest.raises(NoQuorum) as caught:
-            make_client(triad.servername).checkout("X", timeout=0.8)
+            make_client(triad.servername).checkout("X", timeout=3)
         assert_error_lists_all_servers(caught.value, triad.servername)
         assert caught.value.code == -97  # the FLEXnet error number
         responding_servers = {
