@@ -287,8 +287,15 @@ def test_status_reports_relay_only_while_master_is_alive(triad, has_dns_name):
 def test_grant_whose_response_is_lost_is_checked_in(triad, timeout_s):
     client = triad.add_holder(["tertiary"])
     triad.hold_messages(triad.primary)
-    assert isinstance(triad.checkout(client, timeout_s), CheckoutTimeout)
-    assert triad.primary.node.seats_in_use(FEATURE) == 2
+    outcomes = []
+
+    def record_outcome(_, error):
+        # Count now, because the check-in can arrive within the same step of the simulation.
+        outcomes.append((type(error), triad.primary.node.seats_in_use(FEATURE)))
+
+    client.checkout(FEATURE, 1, timeout_s, 0.0, record_outcome)
+    triad_control.run_until(triad.world, lambda: outcomes)
+    assert outcomes == [(CheckoutTimeout, 2)]
     triad.release_messages(triad.primary, [])
     triad.advance(3)
     assert triad.primary.node.seats_in_use(FEATURE) == 1
