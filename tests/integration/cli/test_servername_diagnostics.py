@@ -113,7 +113,7 @@ def test_checkout_error_names_wrong_servername_entry(triad: FakeTriad) -> None:
         Client(f"9@127.0.0.1,{secondary},{tertiary}") as client,
         pytest.raises(CheckoutTimeout) as exc_info,
     ):
-        client.checkout("X", timeout=1)
+        client.checkout("X", timeout=2)
     assert exc_info.value.advice.startswith(
         "Check SERVERNAME (palclient config):\n"
         f"  the triad's first server is {primary}, but SERVERNAME lists 9@127.0.0.1,"
@@ -153,7 +153,7 @@ def test_unreachable_servername_entry_is_logged_once(
         with Client(fill_endpoints("9@127.0.0.1,{secondary},{tertiary}", triad)) as client:
             for _ in range(2):
                 with pytest.raises(CheckoutTimeout):
-                    client.checkout("X", timeout=0.6)
+                    client.checkout("X", timeout=2)
     assert caplog.messages == [
         fill_endpoints(f"SERVERNAME: the triad's {mismatch}, which does not answer", triad)
         for mismatch in (

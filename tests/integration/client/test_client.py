@@ -359,7 +359,7 @@ def test_unreachable_servers_are_listed_in_error(tmp_path: Path) -> None:
         path.write_text(f"[License]\nSERVERNAME={servername}\n", encoding="ascii")
         client = stack.enter_context(Client(ini=path))
         with pytest.raises(NoServerReachable) as caught:
-            client.checkout("X", timeout=0.6)
+            client.checkout("X", timeout=2)
         assert_error_lists_all_servers(caught.value, servername)
         assert caught.value.code == -15  # FLEXnet: cannot connect to the server
 

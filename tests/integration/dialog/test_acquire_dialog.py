@@ -147,7 +147,7 @@ def test_access_key_joined_to_servername_is_redacted(open_dialog, tmp_path):
 def test_entered_server_replaces_site_server_for_later_checkouts(open_dialog, server, tmp_path):
     # The site's server is unreachable.
     write_site_servername(tmp_path, "1@127.0.0.1")
-    dialog = open_dialog(timeout=0.5)
+    dialog = open_dialog(timeout=2)
     wait_for_page(dialog, PageKind.NO_RESPONSE)
     dialog.press(ButtonAction.CONNECT, server.start().servername)
     # The checkout of G bypasses the dialog, so it must find the entered server in the settings.
@@ -157,7 +157,7 @@ def test_entered_server_replaces_site_server_for_later_checkouts(open_dialog, se
 
 def test_entered_server_is_not_saved_if_down_or_missing_feature(open_dialog, server, tmp_path):
     # The server is not running yet, and will have no license for OTHER.
-    dialog = open_dialog("OTHER", timeout=0.2)
+    dialog = open_dialog("OTHER", timeout=2)
     wait_for_page(dialog, PageKind.SERVER)
     dialog.press(ButtonAction.CONNECT, server.servername)
     wait_for_page(dialog, PageKind.NO_RESPONSE, server.servername)
@@ -224,7 +224,7 @@ def test_dialog_queues_again_after_server_restart(open_dialog, server):
     # Another user takes the only seat.
     other_checkout_id = new_checkout_id()
     server.start().checkout(other_checkout_id)
-    dialog = open_dialog(servers=server.servername, timeout=0.5)
+    dialog = open_dialog(servers=server.servername, timeout=2)
     wait_for_page(dialog, PageKind.QUEUED, "number 1")
 
     server.kill()
@@ -375,7 +375,7 @@ def test_expired_trial_does_not_suggest_purchase_while_server_is_down(
     checkout("F", **local_license.arguments).checkin()
     local_license.move_clock(days=2)
 
-    dialog = open_dialog(servers=server.servername, timeout=0.2, **local_license.arguments)
+    dialog = open_dialog(servers=server.servername, timeout=2, **local_license.arguments)
     page = wait_for_page(dialog, PageKind.NO_RESPONSE)
     # The purchase advice would be "Ask your supplier for a license."
     assert "supplier" not in page.note

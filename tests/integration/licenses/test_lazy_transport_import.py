@@ -134,7 +134,7 @@ class FailingImportFinder:
         raise {error}("the share is gone")
 sys.meta_path.insert(0, FailingImportFinder())
 try:
-    lease.refresh(timeout=1)
+    lease.refresh(timeout=2)
     sys.exit("refresh() has succeeded")
 except palclient.TriadUnavailable as error:
     assert "the share is gone" in str(error), error

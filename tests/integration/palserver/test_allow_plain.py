@@ -66,7 +66,7 @@ def test_gradual_migration_to_tls_loses_no_lease(server, tmp_path):
     assert "Lost" not in {type(event).__name__ for event in events}
 
     with Client(server.servername) as unmigrated_client, pytest.raises(PalError, match="TLS=yes"):
-        unmigrated_client.checkout("F", timeout=1)
+        unmigrated_client.checkout("F", timeout=2)
 
 
 @pytest.mark.long

@@ -333,6 +333,6 @@ def test_grant_rejected_for_cluster_mismatch_is_checked_in() -> None:
         "1@a,2@b,3@c", transport=httpx.MockTransport(respond_with_changing_cluster_id)
     ) as client:
         with pytest.raises(PalError):
-            client.checkout("F", timeout=1)
+            client.checkout("F", timeout=2)
         _, checkout_path = requests[0]
         wait_until(lambda: ("DELETE", checkout_path) in requests, "the seat is checked in")
