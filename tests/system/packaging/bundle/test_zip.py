@@ -120,7 +120,7 @@ def test_libuv_license_is_included_only_if_uvloop_is_bundled(tmp_path, monkeypat
 
 def test_only_bundled_wheels_get_metadata_for_scanners(tmp_path, monkeypatch):
     """syft and trivy read ``*.dist-info/METADATA``, most of which PyInstaller drops."""
-    wheels = [metadata.distribution(name) for name in ("markdown-it-py", "h11", "httpx")]
+    wheels = [metadata.distribution(name) for name in ("pytest-timeout", "h11", "httpx")]
     monkeypatch.setattr("tools.bundle.licenses._list_conda", lambda: iter(()))
     monkeypatch.setattr(metadata, "distributions", lambda: wheels)
     monkeypatch.setattr(metadata, "distribution", lambda _: wheels[0])  # Stands in for PyInstaller.
@@ -131,7 +131,7 @@ def test_only_bundled_wheels_get_metadata_for_scanners(tmp_path, monkeypatch):
         path.parent.name: path.read_text("utf-8") for path in tmp_path.glob("metadata/*/METADATA")
     }
     assert texts == {
-        f"markdown_it_py-{wheels[0].version}.dist-info": wheels[0].read_text("METADATA"),
+        f"pytest_timeout-{wheels[0].version}.dist-info": wheels[0].read_text("METADATA"),
         f"h11-{wheels[1].version}.dist-info": wheels[1].read_text("METADATA"),
     }
 
