@@ -190,6 +190,8 @@ def test_relay_does_not_evade_rate_limit_of_master(triad):
     direct = RelayRequester(triad.primary, address="127.0.0.11")
     relayed = RelayRequester(triad.tertiary, address="127.0.0.11")
     other = RelayRequester(triad.tertiary)
+    # Short reports are so cheap that this flood might stay within its share of the master's time.
+    checkout_ids = [direct.checkout(feature="SPARE").body["id"] for _ in range(400)]
 
     def is_shed():
         # The master only enforces its limits while another address checks out seats.
@@ -200,6 +202,7 @@ def test_relay_does_not_evade_rate_limit_of_master(triad):
     with flood(lambda: direct.request("GET", "/v1/usage")):
         wait_until(is_shed, "the master sheds a relayed request")
         assert other.request("GET", "/v1/usage").status == 200
+    direct.request("POST", "/v1/returns", {"ids": checkout_ids})
 
 
 # --- Switches ---
