@@ -27,6 +27,7 @@ from tests.support.fake_requests import (
     refuses_connections,
     request_checkout,
 )
+from tests.support.ports import free_ports
 from tests.support.processes.children import (
     FAST_HEARTBEAT_S,
     SLOW_HEARTBEAT_S,
@@ -298,7 +299,10 @@ def test_reset_raises_on_election_timeout_and_can_be_retried(
 
 
 def test_closed_triad_rejects_restart_and_frees_ports() -> None:
-    with FakeTriad(features={"X": 2}, in_process=True, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
+    # The system could give a freed ephemeral port to another process.
+    with FakeTriad(
+        features={"X": 2}, ports=free_ports(3), in_process=True, heartbeat_s=SLOW_HEARTBEAT_S
+    ) as triad:
         triad.wait_until_serving(REQUEST_TIMEOUT_S)
     for node in triad.nodes:
         with pytest.raises(FakeTriadError, match="is closed"):
