@@ -38,6 +38,7 @@ RELEASES = (
     "92e5326c",
     "dcf14548",
     "46dec929",
+    "9e40e7e4",
 )
 """Oldest first. The first two both report version 0.1.0, so all are named by commit."""
 
@@ -74,8 +75,9 @@ RELEASES_WITHOUT_NEW_FORMAT = (
     "92e5326c",
     "dcf14548",
     "46dec929",
+    "9e40e7e4",
 )
-"""Releases without stored fixtures. The last three only add to existing formats, tested live."""
+"""Releases without stored fixtures. What they add to existing formats is tested live."""
 
 COMPARED_RELEASES = (*RELEASES[:4], LAST_RELEASE_WITHOUT_RELAY, RELEASES[-1])
 """Releases whose output is compared with the current source's, which is slow.
