@@ -252,18 +252,13 @@ def _open_console(stream: TextIO | None) -> Console | None:
     )
 
 
-def _print(text: str, stream: TextIO | None, end: str = "\n") -> None:
+def _print(text: str, stream: TextIO | None) -> None:
     """Print text safely in any encoding. Raises BrokenPipeError if the pipe was closed."""
     # A stream is None if the parent process closed it.
     if stream is None:
         return
     try:
-        print(
-            _make_encodable(_replace_api_arguments(text), stream),
-            end=end,
-            file=stream,
-            flush=bool(end),
-        )
+        print(_make_encodable(_replace_api_arguments(text), stream), file=stream, flush=True)
     except OSError as error:
         if is_closed_pipe(error):
             raise BrokenPipeError from error

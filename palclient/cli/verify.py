@@ -29,15 +29,11 @@ TLS_ADVICE = "If they use TLS, set PALCLIENT_TLS=yes, or set PALCLIENT_CAFILE to
 
 
 def require_triad(
-    servername: ServerName,
-    *,
-    only_master: bool = False,
-    timeout_s: float = TIMEOUT_S,
-    paths: Sequence[str] = (),
+    servername: ServerName, *, only_master: bool = False, paths: Sequence[str] = ()
 ) -> TriadStatus:
     """Check that the servers match SERVERNAME and have a master, and return their status.
 
-    Blocks for at most ``timeout_s`` seconds. With ``only_master``, only the presence of a master
+    Blocks for at most `TIMEOUT_S` seconds. With ``only_master``, only the presence of a master
     is checked. ``paths`` are the files to be redirected, which may configure a proxy.
 
     Raises:
@@ -47,7 +43,7 @@ def require_triad(
     """
     with Client(servername, proxy=find_proxy(paths)) as client:
         proxy_hint = client.config.proxy.hint
-        status = client.status(timeout=timeout_s)
+        status = client.status(timeout=TIMEOUT_S)
     nodes = status.nodes
     states = "".join(
         f"\n    {node.endpoint!s:<28} {node.state}{_format_detail(node)}" for node in nodes

@@ -87,13 +87,10 @@ def ttl_for_digest_s(settings: Settings, license_file: LicenseFile) -> float:
     return settings.ttl or max(DEFAULT_TTL_S, float(default_s))
 
 
-def build_server_info(
-    files: LoadedConfigFiles, name: str = "", digests: str = ""
-) -> PublishedServerInfo:
+def build_server_info(files: LoadedConfigFiles, name: str = "") -> PublishedServerInfo:
     """Build the record with which this server registers in etcd.
 
-    ``name`` is its ``port@host``. ``digests`` are hashes of its configuration, which let peers
-    detect a mismatch.
+    ``name`` is its ``port@host``.
     """
     lines = files.license.servers
     server_ids = list_server_ids(lines)
@@ -105,7 +102,6 @@ def build_server_info(
         servers=server_ids,
         alphabetical=[server_id for _, server_id in sorted_by_address],
         primary_is_master=files.license.primary_is_master,
-        digests=digests,
     )
 
 

@@ -53,8 +53,6 @@ def has_module(name: str) -> bool:
         return False
 
 
-WITHOUT_ADD_READER = (ProactorLikeLoop, new_qt_loop)
-
 LOOP_FACTORIES = [
     pytest.param(asyncio.SelectorEventLoop, id="selector"),
     pytest.param(ProactorLikeLoop, id="blind"),

@@ -56,9 +56,9 @@ class LeaseObserver:
         # Set once the machine info has been read for the lease, so that its page can be shown.
         self.has_lease_details = False
 
-    def schedule_refresh(self, delay_s: float = 0.0) -> None:
-        """Have `advance` reread ``machine_info`` after a delay."""
-        self._next_machine_info_read_at = monotonic() + delay_s
+    def schedule_refresh(self) -> None:
+        """Have the next `advance` reread ``machine_info``."""
+        self._next_machine_info_read_at = monotonic()
 
     def advance(self) -> None:
         """Start rereading ``machine_info`` if that is due."""

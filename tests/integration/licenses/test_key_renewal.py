@@ -17,7 +17,6 @@ import pytest
 
 from palclient import (
     ActivationRefused,
-    ConfigError,
     PalError,
     Product,
     Reacquired,
@@ -173,15 +172,6 @@ def harness(local_license, monkeypatch):
 @pytest.fixture
 def list_key_files(tmp_path):
     return lambda: list(tmp_path.rglob("palclient/keys/*.json"))
-
-
-@pytest.mark.parametrize(
-    "invalid_argument",
-    [{"renews": True}, {"renews": "yes"}, {"deactivate": "yes"}, {"icon": b"PNG"}],
-)
-def test_invalid_product_argument_is_named_in_error(invalid_argument):
-    with pytest.raises(ConfigError, match=next(iter(invalid_argument))):
-        Product("Sketch", **invalid_argument)
 
 
 # Key storage

@@ -116,7 +116,15 @@ def test_activate_license_requires_str_key_and_activate_callback(subscriber):
 
 
 @pytest.mark.parametrize(
-    "invalid_argument", [{"renew_url": "file:///bin/sh"}, {"offers_servers": "no"}]
+    "invalid_argument",
+    [
+        {"renew_url": "file:///bin/sh"},
+        {"offers_servers": "no"},
+        {"renews": True},
+        {"renews": "yes"},
+        {"deactivate": "yes"},
+        {"icon": b"PNG"},
+    ],
 )
 def test_product_error_names_invalid_argument(invalid_argument):
     with pytest.raises(ConfigError, match=next(iter(invalid_argument))):

@@ -10,7 +10,6 @@ from tests.support.systems import IS_WINDOWS
 CTRL_C = 0
 CTRL_BREAK = 1
 CLOSE = 2
-LOGOFF = 5
 SHUTDOWN = 6
 
 ENDSESSION_LOGOFF = 0x80000000
