@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Generic, TypeVar
 
 from palclient.errors import ClientClosed
-from palclient.platforms.locks import new_lock, start_thread
+from palclient.platforms.locks import get_thread_id, new_lock, start_thread
 from palclient.runtime.blocking_runner import ON_FLOW_START
 from palclient.runtime.flow_driver import StoppableFlow
 
@@ -27,6 +27,7 @@ class BackgroundCall(Generic[Result]):
         self._discard = discard
         self._lock = new_lock()
         self._is_cancelled = False
+        self._thread_id: int | None = None
         self._current_flow: StoppableFlow | None = None
         self._results: list[Result] = []
         self._error: Exception | None = None
@@ -53,6 +54,10 @@ class BackgroundCall(Generic[Result]):
             self._discard(result)
 
     def _on_flow_start(self, flow: StoppableFlow) -> None:
+        # On free-threaded Python, threads that the call starts inherit this hook, and outlive the
+        # call. One of them may even reuse its thread's ID.
+        if self.is_done or get_thread_id() != self._thread_id:
+            return
         with self._lock:
             self._current_flow = flow
             if self._is_cancelled:
@@ -60,6 +65,7 @@ class BackgroundCall(Generic[Result]):
 
     def _run_call(self, call: Callable[[], Result]) -> None:
         """Run the call on the background thread, and store its result or exception."""
+        self._thread_id = get_thread_id()
         # Track the operation in progress, so that `cancel` can interrupt it.
         ON_FLOW_START.set(self._on_flow_start)
         try:

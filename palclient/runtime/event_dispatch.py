@@ -15,6 +15,7 @@ from palclient import logs
 from palclient.core.renewal import IDLE_TIMEOUT_S
 from palclient.events import Acquired, Event, Listener
 from palclient.platforms.locks import new_lock
+from palclient.transport import is_urgent
 
 # When the queue is full, the oldest event is dropped.
 MAX_QUEUED_EVENTS = 1000
@@ -108,6 +109,8 @@ class ThreadEventDispatcher:
 
     def _dispatch_loop(self) -> None:
         """Deliver queued events until the dispatcher is stopped or has been idle for too long."""
+        # On free-threaded Python, this thread may have inherited the renewal thread's priority.
+        is_urgent.set(False)
         while True:
             with self._lock:
                 # If KeyboardInterrupt hit while this thread was starting, another thread may have
