@@ -225,8 +225,11 @@ def _format_response(response: Mapping[str, Any]) -> str:
             for entry in response["journal"]
         )
     nodes = response["nodes"].values() if "nodes" in response else [response]
-    return "\n".join(
-        f"{node['role']:9} {node['endpoint']:21} {node['state']:10} term {node['term']!s:5}"
-        f" {' '.join(fault['name'] for fault in node['faults'])}".rstrip()
-        for node in nodes
-    )
+    return "\n".join(_format_node(node) for node in nodes)
+
+
+def _format_node(node: Mapping[str, Any]) -> str:
+    """Format a node's state and faults. A node that does not respond has no term."""
+    term = "" if node["term"] is None else f"term {node['term']}"
+    faults = " ".join(fault["name"] for fault in node["faults"])
+    return f"{node['role']:9} {node['endpoint']:21} {node['state']:10} {term:10} {faults}".rstrip()

@@ -124,7 +124,7 @@ def test_palclient_triad_prints_ini_and_runs_commands_until_quit(quit_command: s
 
     # The kill appears in the journal and in the node's status.
     assert re.search(r"^\d+\.\d{3} tertiary  killed \{\}$", out, flags=re.MULTILINE)
-    assert re.search(r"^tertiary +\d+@127\.0\.0\.1 +down", out, flags=re.MULTILINE)
+    assert re.search(r"^tertiary +\d+@127\.0\.0\.1 +down$", out, flags=re.MULTILINE)
 
     # "sink" is not a command, and "slow" was given no latency.
     assert "Unknown fault 'sink'" in err
