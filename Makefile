@@ -13,6 +13,13 @@ READY := $(VENV)/.ready
 # The tests start hundreds of processes. Without cached bytecode, each would recompile palclient.
 unexport PYTHONDONTWRITEBYTECODE
 
+# An environment of Windows Python has no bin/python, so the rules below would erase it.
+ifneq ($(wildcard $(VENV)/Scripts),)
+$(error $(VENV) was created by Windows Python, which this Makefile does not support. \
+    Use the commands under "Windows" in docs/install.md. \
+    In WSL, select another directory: make VENV=.venv-wsl $(or $(MAKECMDGOALS),help))
+endif
+
 # Delete a .venv whose Python was upgraded or removed, so that it is created again.
 $(shell test ! -e $(READY) || $(BIN)/python -c '' 2>/dev/null || rm -rf $(VENV))
 
