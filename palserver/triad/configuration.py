@@ -8,6 +8,7 @@ import os
 import re
 import ssl
 from dataclasses import replace
+from hashlib import sha256
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -15,12 +16,13 @@ from palclient.errors import ConfigError
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.server_lines import DEFAULT_HEARTBEAT_TIMEOUT_S, ServerLine
 from palclient.text.decoding import decode_chunks, split_text
-from palclient.text.pem import SIZE_LIMIT_BYTES, load_ca_file
+from palclient.text.pem import SIZE_LIMIT_BYTES, load_ca_file, read_pem
 from palclient.text.source import read_chunks
 from palserver.config.files.loader import LoadedConfigFiles, load_files
 from palserver.config.files.tls import (
     ReloadableSSLContext,
     create_system_trust_context,
+    find_ca_expiry_s,
     load_certificate,
     load_chain_from_memory,
     read_chain,
@@ -143,11 +145,18 @@ def _with_certificate_files(settings: Settings, files: LoadedConfigFiles) -> Loa
     """Return a copy of ``files`` with an etcd TLS context loaded from certificate files."""
     ca, cert, key = _find_client_tls_files(settings, files)
     context = _make_reloadable(load_client_tls(ca, cert, key))
-    chains = {"etcd": summarize_chain(read_chain(cert))} if cert else {}
+    if cert:
+        chain = read_chain(cert)
+        files = replace(
+            files,
+            certificates={**files.certificates, "etcd": summarize_chain(chain)},
+            etcd_ca_until_s=find_ca_expiry_s(chain, context.current),
+        )
+    if settings.with_etcd:
+        content = read_pem(str(ca), "CA certificate file")
+        files = replace(files, etcd_ca_digest=sha256(content).hexdigest())
     paths = (*files.implicit_paths, *(str(path) for path in (ca, cert) if path))
-    return replace(
-        files, etcd_tls=context, certificates={**files.certificates, **chains}, implicit_paths=paths
-    )
+    return replace(files, etcd_tls=context, implicit_paths=paths)
 
 
 def _summarize_member_config(

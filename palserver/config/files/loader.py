@@ -120,6 +120,8 @@ class LoadedConfigFiles:
         etcd_member: The hosts and election timeout that managed etcd takes from the license.
             Changing them requires a restart.
         etcd_keys: The SERVER lines' public keys, if the etcd certificates are derived from them.
+        etcd_ca_until_s: When the CA that issued the etcd certificate file expires, if known.
+        etcd_ca_digest: The hash of managed etcd's CA file. Changing that file requires a restart.
         access_keys: The hash of each access key; empty if no key is required.
         lint_messages: Messages about lines that have no effect or may be mistakes.
         alerts: Warnings shown in the status while these files are active.
@@ -146,6 +148,8 @@ class LoadedConfigFiles:
     etcd_tls: ReloadableSSLContext | None = None
     etcd_member: Mapping[str, object] = field(default_factory=dict)
     etcd_keys: tuple[str, ...] = ()
+    etcd_ca_until_s: float = NEVER
+    etcd_ca_digest: str = ""
     certificates: Mapping[str, CertificateSummary] = field(default_factory=dict)
     access_keys: frozenset[bytes] = field(default=frozenset(), repr=False)
     lint_messages: tuple[str, ...] = ()
@@ -184,6 +188,9 @@ class LoadedConfigFiles:
         yield from self.alerts
         for purpose, cert in self.certificates.items():
             yield from certificate_alerts(cert.until_s, wall_s, purpose, warn_before_s=period_s)
+        yield from certificate_alerts(
+            self.etcd_ca_until_s, wall_s, "etcd CA", warn_before_s=period_s
+        )
         ignored = [Path(str(file.path)).name for file in self.sources.ignored_files]
         yield from license_alerts(
             self.lines,

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import (
     BestAvailableEncryption,
@@ -26,6 +27,7 @@ from palclient.errors import ConfigError, explain
 from palclient.text.lexical import normalize_host
 from palclient.text.pem import explain_certificate_error, is_der, read_pem
 from palserver.config.files.tls_key import read_tls_key
+from palserver.model.timing import NEVER
 
 _FORMAT_ADVICE = (
     "Use PEM or DER. To convert a .pfx file: `openssl pkcs12 -in FILE -nodes -out NEW.pem`."
@@ -119,6 +121,44 @@ def summarize_chain(chain: Sequence[x509.Certificate]) -> CertificateSummary:
         issuer=f"{leaf.issuer.rfc4514_string()} {(issuer_id or b'').hex()}",
         has_intermediate=any(leaf.issuer == cert.subject != cert.issuer for cert in chain[1:]),
     )
+
+
+def find_ca_expiry_s(chain: Sequence[x509.Certificate], context: ssl.SSLContext) -> float:
+    """Return when the first of the CAs in ``context`` that ``chain`` depends on expires.
+
+    Of several copies of a renewed CA, the last to expire counts. Returns `NEVER` if no issuer is
+    found.
+    """
+    trusted = context.get_ca_certs(binary_form=True)
+    expiry_s = NEVER
+    # Skip any intermediate CAs that only the chain contains.
+    issuers = next(filter(None, (_list_issuers(cert, trusted) for cert in chain)), None)
+    while issuers:
+        # Each CA is visited once, because a root is its own issuer.
+        visited = [issuer.public_bytes(Encoding.DER) for issuer in issuers]
+        trusted = [der for der in trusted if der not in visited]
+        latest = max(issuers, key=lambda issuer: issuer.not_valid_after_utc)
+        expiry_s = min(expiry_s, latest.not_valid_after_utc.timestamp())
+        issuers = _list_issuers(latest, trusted)
+    return expiry_s
+
+
+def _list_issuers(certificate: x509.Certificate, ders: Sequence[bytes]) -> list[x509.Certificate]:
+    """Return the CAs that signed ``certificate``, skipping any that only OpenSSL can read."""
+    try:
+        name = certificate.issuer.public_bytes()
+    except (ValueError, TypeError):
+        return []
+    issuers = []
+    # Do not parse unrelated CAs: some in a system's bundle make cryptography print a warning.
+    for der in (der for der in ders if name in der):
+        with suppress(
+            ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm, x509.InvalidVersion
+        ):
+            candidate = x509.load_der_x509_certificate(der)
+            certificate.verify_directly_issued_by(candidate)
+            issuers.append(candidate)
+    return issuers
 
 
 def _find_extension(certificate: x509.Certificate, kind: type[Extension]) -> Extension | None:

@@ -60,6 +60,7 @@ class ConfigFileMonitor:
         self._loader = loader
         self._startup_endpoint = get_listen_endpoint(node.files.server, node.settings.listen)
         self._active_etcd_settings = node.files.etcd_member
+        self._startup_etcd_ca_digest = node.files.etcd_ca_digest
         self._options_tracker = OptionsFileTracker(node.settings.state_dir)
         # The files are read again when their fingerprint changes or a retry is due.
         self._last_fingerprint: object = None
@@ -260,6 +261,13 @@ class ConfigFileMonitor:
                 "The hosts or HEARTBEAT_INTERVAL in the SERVER lines have changed, and the local"
                 " etcd member needs a restart to apply them. Once all three servers are running,"
                 " restart them one at a time."
+            )
+        old_ca = self._startup_etcd_ca_digest
+        new_ca = plan.after_reread.etcd_ca_digest
+        if old_ca and new_ca and old_ca != new_ca:
+            texts.append(
+                "The etcd CA file has changed, and the local etcd member needs a restart to apply"
+                " it. Once all three servers have the new file, restart them one at a time."
             )
         alerts = [Alert(kind="files", text=text) for text in texts]
         return [*alerts, *lint_state_dir(settings), *load_error_alerts(files, settings)]

@@ -4,15 +4,24 @@ import asyncio
 import ssl
 import sys
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from palclient.errors import ConfigError
 from palclient.issuing import PublisherKey
 from palserver.config.settings import DEFAULT_TTL_S, Settings
 from palserver.triad import configuration
 from palserver.triad.configuration import _read_login
-from palserver.triad.etcd.certificates import write_missing_certificates
+from palserver.triad.etcd.certificates import (
+    PEM,
+    build_subject,
+    private_pem,
+    write_missing_certificates,
+)
 from palserver.triad.etcd.member_config import CA_FILE, build_members
 from palserver.triad.node import open_store
 
@@ -189,6 +198,108 @@ def test_certificate_settings_override_files_next_to_license(load, tmp_path, set
         ssl.PEM_cert_to_DER_cert(ca.read_text())
     ]
     assert "etcd" in files.certificates
+
+
+NOW = datetime(2040, 6, 15, 12, tzinfo=UTC)
+
+
+class Identity:
+    """A name and a key, for which certificates can be issued repeatedly."""
+
+    def __init__(self, name, issuer=None):
+        self.name = build_subject(name)
+        self.key = ec.generate_private_key(ec.SECP256R1())
+        self.issuer = issuer or self
+
+    def issue(self, days):
+        """Return a PEM certificate that expires ``days`` after `NOW`."""
+        builder = x509.CertificateBuilder(
+            self.issuer.name,
+            self.name,
+            self.key.public_key(),
+            x509.random_serial_number(),
+            NOW - timedelta(days=1000),
+            NOW + timedelta(days=days),
+        ).add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        return builder.sign(self.issuer.key, hashes.SHA256()).public_bytes(PEM)
+
+
+@pytest.fixture
+def list_ca_warnings(load, tmp_path):
+    """A function that returns the warnings at `NOW` for a CA file and a member of ``issuer``."""
+    ca, cert = write_certificates(tmp_path)
+
+    def list_ca_warnings(ca_content, issuer, intermediates=b"", settings=MANAGED):
+        member = Identity("member", issuer)
+        ca.write_bytes(ca_content)
+        cert.write_bytes(member.issue(900) + intermediates + private_pem(member.key))
+        alerts = load(**settings).alerts_at(NOW.timestamp())
+        return [alert.text.partition(".")[0] for alert in alerts if alert.kind == "certificate"]
+
+    return list_ca_warnings
+
+
+@pytest.mark.parametrize("settings", [{"etcd": HTTPS_URL}, MANAGED], ids=["external", "managed"])
+@pytest.mark.parametrize(
+    "issuer_days, other_days, warnings",
+    [
+        ([3], [], ["The etcd CA certificate expires on 2040-06-18"]),
+        ([-3], [900], ["The etcd CA certificate expired on 2040-06-12"]),
+        ([-3, 3], [], ["The etcd CA certificate expires on 2040-06-18"]),
+        ([900], [-3], []),
+        ([-3, 900], [], []),
+        ([900, -3], [], []),
+    ],
+)
+def test_only_latest_copy_of_issuing_ca_causes_expiry_warning(
+    list_ca_warnings, settings, issuer_days, other_days, warnings
+):
+    """Every CA from ``palserver etcd-certificates`` has the same name, so only the keys differ."""
+    issuer = Identity("CA")
+    content = b"".join([*map(Identity("CA").issue, other_days), *map(issuer.issue, issuer_days)])
+    assert list_ca_warnings(content, issuer, settings=settings) == warnings
+
+
+def test_expiry_warning_covers_root_and_intermediate_ca(list_ca_warnings):
+    root = Identity("root")
+    issuer = Identity("intermediate", root)
+    warnings = ["The etcd CA certificate expires on 2040-06-18"]
+    assert list_ca_warnings(root.issue(3), issuer, intermediates=issuer.issue(900)) == warnings
+    assert list_ca_warnings(root.issue(3) + issuer.issue(900), issuer) == warnings
+    assert list_ca_warnings(root.issue(900) + issuer.issue(3), issuer) == warnings
+
+
+def test_ca_file_in_openssl_trusted_format_is_accepted(list_ca_warnings):
+    issuer = Identity("CA")
+    content = issuer.issue(900).replace(b" CERTIFICATE", b" TRUSTED CERTIFICATE")
+    assert list_ca_warnings(content, issuer) == []
+
+
+def test_ca_with_version_that_only_openssl_reads_is_accepted(list_ca_warnings):
+    issuer = Identity("CA")
+    der = ssl.PEM_cert_to_DER_cert(issuer.issue(900).decode())
+    version_field = bytes.fromhex("a0030201")
+    content = der.replace(version_field + b"\x02", version_field + b"\x01", 1)
+    assert list_ca_warnings(content, issuer) == []
+
+
+def test_ca_with_issuer_name_that_only_openssl_reads_is_accepted(list_ca_warnings):
+    issuer = Identity("intermediate", Identity("root"))
+    der = ssl.PEM_cert_to_DER_cert(issuer.issue(900).decode())
+    # Replace the UTF8String with a T61String that is not valid UTF-8.
+    content = der.replace(b"\x0c\x04root", b"\x14\x04r\xf6ot", 1)
+    assert list_ca_warnings(content, issuer) == []
+
+
+def test_ca_digest_changes_with_ca_file_of_managed_etcd_only(load, tmp_path):
+    ca, cert = write_certificates(tmp_path)
+    digest = load(**MANAGED).etcd_ca_digest
+    cert.unlink()
+    write_certificates(tmp_path)
+    assert load(**MANAGED).etcd_ca_digest == digest
+    ca.write_bytes(ca.read_bytes() + Identity("CA").issue(900))
+    assert load(**MANAGED).etcd_ca_digest != digest
+    assert load(etcd=HTTPS_URL).etcd_ca_digest == ""
 
 
 def test_managed_member_uses_separate_key_file_if_set(load, tmp_path):

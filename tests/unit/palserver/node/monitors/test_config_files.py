@@ -139,6 +139,15 @@ def test_changed_etcd_entry_requires_restart_but_added_one_does_not(tmp_path):
     assert "etcd" in files.reread()
 
 
+def test_changed_etcd_ca_file_requires_restart_until_reverted(tmp_path):
+    files = MonitoredFiles(tmp_path, TRIAD_PORTS, etcd_ca_digest="old")
+    files.fields = {"etcd_ca_digest": "new"}
+    for _ in range(2):
+        assert "CA file has changed, and the local etcd member needs a restart" in files.reread()
+    files.fields = {"etcd_ca_digest": "old"}
+    assert files.reread() == ""
+
+
 def test_skipped_license_file_fails_check_and_reread(tmp_path):
     files = MonitoredFiles(tmp_path)
     files.fields = {"load_error": ConfigError("Invalid renewal.")}
