@@ -114,6 +114,7 @@ def plan_restore(
         splices = None if raw is None else _compute_undo_splices(raw, digest, history)
         if raw is None or splices is None:
             reason = "somebody else has changed the file since the run that is to be undone"
+            reason += f"; before that run, its SERVERNAME was {first.old or 'not set'}"
             return make_outcome(undo, Status.SKIPPED, Why.CHANGED_SINCE, reason)
         link_count = ensure_writable(undo.target).st_nlink
         owner_problem = "" if deletes_file else check_owner(undo.target, options)

@@ -82,9 +82,11 @@ def plan_value_restore(
             reverted = change.old
     if reverted == original:
         return make_value_change(path, target, str(current), original, with_diff=with_diff)
-    reason = "somebody else has changed the value since the run that is to be undone"
     if current is None and path.startswith("HKU"):
         reason = "its user is not logged on, or the value was removed"
+    else:
+        reason = "somebody else has changed the value since the run that is to be undone"
+        reason += f"; before that run, it was {original}"
     outcome = FileOutcome(path=path, status=Status.SKIPPED, why=Why.CHANGED_SINCE, reason=reason)
     return replace(outcome, old=history[-1].new, new=original)
 

@@ -216,6 +216,16 @@ def test_undo_exits_with_1_if_file_was_edited_since(redirect_cli: RedirectComman
     assert result.code == 1
     assert path.read_text() == "[mine]\n"
     assert "somebody else has changed the file" in result.err
+    assert f"its SERVERNAME was {OLD_TRIAD}" in result.err
+
+
+def test_undo_of_edited_file_says_if_it_had_no_servername(
+    redirect_cli: RedirectCommandRunner,
+) -> None:
+    path = redirect_cli.write_ini(text="[A]\nb=1\n")
+    redirect_cli("--to", NEW_TRIAD, "--add", "A", "--journal", "j", str(path))
+    path.write_text(path.read_text() + "c=2\n")
+    assert "its SERVERNAME was not set" in redirect_cli("--undo", "j").err
 
 
 # ------------------------------------------------------------------------------------ what is shown

@@ -60,6 +60,7 @@ def test_undo_of_modified_value_is_skipped_and_reports_intended_change(registry,
     assert outcome.why is Why.CHANGED_SINCE
     assert outcome.old == "4@lic"
     assert outcome.new == "1@lic"
+    assert "it was 1@lic" in outcome.reason
 
 
 @pytest.mark.parametrize(
