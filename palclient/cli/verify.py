@@ -8,6 +8,7 @@ from contextlib import suppress
 
 from palclient.client.client import Client
 from palclient.config import find_servername
+from palclient.core.error_messages import INVALID_RESPONSE_OUTCOMES
 from palclient.core.flow import FailureKind
 from palclient.core.servername_check import MismatchKind, check_servername
 from palclient.errors import ConfigError, NoQuorum, NoServerReachable
@@ -50,6 +51,13 @@ def require_triad(
     )
     # TriadStatus.master is not enough here: it is None if two servers claim the same term.
     has_master = status.master is not None or any(node.is_serving for node in nodes)
+    if all(node.outcome in INVALID_RESPONSE_OUTCOMES for node in nodes):
+        message = f"{servername}: another program responds on each of these ports.{states}"
+        # A TLS reverse proxy responds to plain HTTP with its own error page.
+        advice = (
+            f"No INI file was changed. Check the host names and ports. {TLS_ADVICE} {proxy_hint}"
+        )
+        raise NoServerReachable(message, advice=advice.rstrip())
     if not any(node.reachable for node in nodes):
         message = f"{servername}: none of these servers responded.{states}"
         raise NoServerReachable(message, advice=f"{_ADVICE} {TLS_ADVICE} {proxy_hint}".rstrip())

@@ -37,6 +37,29 @@ def test_clients_tls_settings_are_tested_on_verified_port(tmp_path, monkeypatch,
     assert query.call_args.args[0] == "27003@lic1"
 
 
+@pytest.mark.parametrize(
+    "outcomes, is_other_program",
+    [(["not ours", "not HTTP", "not ours"], True), (["not ours", "refused", "refused"], False)],
+)
+def test_other_program_on_every_port_gets_advice_without_force(
+    monkeypatch, capsys, tmp_path, outcomes, is_other_program
+):
+    nodes = tuple(
+        make_node(host, outcome=outcome) for host, outcome in zip("abc", outcomes, strict=True)
+    )
+    monkeypatch.setattr(
+        verify.Client, "status", Mock(return_value=TriadStatus(nodes=nodes, master=None))
+    )
+    path = tmp_path / "palclient.ini"
+    path.write_text("[License]\nSERVERNAME=27000@old\n")
+
+    assert cli.main(["redirect", "--to", "@a,@b,@c", "--verify", str(path)]) == 5
+    error = capsys.readouterr().err
+    assert ("another program responds" in error) is is_other_program
+    assert ("Check the host names and ports" in error) is is_other_program
+    assert ("--force" in error) is not is_other_program
+
+
 def test_note_gives_cause_for_each_old_server(monkeypatch):
     note = describe_old_servers(
         monkeypatch,
