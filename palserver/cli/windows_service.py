@@ -147,7 +147,10 @@ def _install(name: str, arguments: argparse.Namespace, default_dir: Path) -> Non
             has_changed = (old_command, installed.user) != (command, account)
             if has_changed and _restore_service(name, old_command, installed.user):
                 message = error.message.replace(_STILL_INSTALLED, "")
-                advice = "The previous service was restored and is running."
+                advice = (
+                    f"The previous service was restored and is running. {_describe_access(account)}"
+                    " Fix the problem and rerun --install."
+                )
                 raise PalError(message, advice=advice) from error
         raise
     print(f"The service {name} runs as {account} and starts at boot. State directory: {state_dir}")
@@ -203,8 +206,15 @@ def _start_service(name: str, settings: Settings, account: str) -> None:
         cause = (settings.state_dir / FAILURE_FILE).read_text("utf-8")
     raise PalError(
         f"The service {name}{_STILL_INSTALLED} does not start: {cause}",
-        advice=f"{account} must be able to read {sys.prefix} and all configured files, and to"
-        " write to the state directory. Fix the problem and rerun --install, or use --uninstall.",
+        advice=f"{_describe_access(account)} Fix the problem and rerun --install, or use"
+        " --uninstall.",
+    )
+
+
+def _describe_access(account: str) -> str:
+    return (
+        f"{account} must be able to read {sys.prefix} and all configured files, and to write to the"
+        " state directory."
     )
 
 

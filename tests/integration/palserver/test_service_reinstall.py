@@ -259,11 +259,13 @@ def test_failed_windows_reinstall_restores_previous_service(server, monkeypatch,
     del sys.modules[windows_service.__name__], palserver.cli.windows_service
     monkeypatch.setattr(windows_service, "make_private", Mock())
     ini = write_config_file(server, "palserver.ini", "[palserver]\nlicense = .\n")
-    with pytest.raises(PalError, match="previous service was restored"):
+    with pytest.raises(PalError, match="previous service was restored") as exc_info:
         windows_service.execute(
             palserver.cli._parse_args(["service", "--install", f"--config={ini}"])
         )
     assert "removes these settings: --ttl 50." in capsys.readouterr().err
+    assert f"{account} must be able to read" in exc_info.value.advice
+    assert "--uninstall" not in exc_info.value.advice
 
     install_call, restore_call = services.configure.call_args_list
     assert strip_etcd_flag(install_call.args[1]).endswith(
