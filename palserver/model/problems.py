@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 
 from palserver.model.fast_dataclass import fast_dataclass
@@ -86,4 +86,12 @@ def format_utc(wall_s: float) -> str:
 @lru_cache(maxsize=100)
 def format_utc_seconds(epoch_s: int) -> str:
     """Format a whole Unix time as a UTC date and time, without a zone suffix."""
-    return datetime.fromtimestamp(epoch_s, tz=UTC).strftime("%Y-%m-%dT%H:%M:%S")
+    return to_utc_datetime(epoch_s).replace(tzinfo=None).isoformat(timespec="seconds")
+
+
+def to_utc_datetime(wall_s: float) -> datetime:
+    """Convert a Unix time of any year, such as a license's start or expiry.
+
+    On Windows, ``datetime.fromtimestamp`` fails before 1970 and after the year 3000.
+    """
+    return datetime(1970, 1, 1, tzinfo=UTC) + timedelta(seconds=wall_s)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import UTC, date, datetime
+from datetime import date
 from functools import partial
 from pathlib import Path
 
@@ -32,6 +32,7 @@ from palserver.config.host.machine import get_local_hostids, resolve_listen_addr
 from palserver.config.settings import Settings
 from palserver.licensing.checks.license_check import BAD_SIGNATURE, check_license_file
 from palserver.model.alerts import abbreviate_names
+from palserver.model.problems import to_utc_datetime
 
 MAX_ERRORS_SHOWN = 10
 
@@ -88,7 +89,7 @@ class LicenseSources:
 
 def utc_day(wall_s: float) -> date:
     """Return the UTC date of a timestamp. Licenses start and expire by that date."""
-    return datetime.fromtimestamp(wall_s, UTC).date()
+    return to_utc_datetime(wall_s).date()
 
 
 def read_license_sources(

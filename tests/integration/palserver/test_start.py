@@ -9,7 +9,7 @@ import ssl
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
 
 import pytest
 import trustme
@@ -23,6 +23,7 @@ from palserver.install import systemd
 from palserver.process import LicenseServer
 from palserver.state_dir import directory
 from tests.support.processes.children import WAIT_TIMEOUT_S
+from tests.support.processes.console import ConsoleClient
 from tests.support.processes.servers import HOST, ServerProcess
 from tests.support.systems import is_private, needs_linux, needs_posix
 
@@ -374,3 +375,24 @@ def test_server_warns_of_ipv4_only_rules_if_name_also_resolves_to_ipv6(server, m
         finally:
             license_server.stop()
         future.result(WAIT_TIMEOUT_S)
+
+
+@pytest.mark.long(each_python=True)
+def test_server_works_with_license_dates_before_1970_and_after_3000(server):
+    """Microsoft's C runtime cannot convert the timestamps of these dates."""
+    server.write_license(
+        FAR="1-jan-9999 3 START=1-jan-1900 ISSUED=1-jan-1900",
+        OLD="1-jan-1900 3",
+        LATE="30-dec-9999 3 START=1-jan-9999",
+    )
+    server.start()
+
+    with Client(servers=server.servername) as client, client.checkout("FAR") as lease:
+        assert lease.license_expires == date(9999, 1, 1)
+        expiry_dates = {pool.feature: pool.expires for pool in client.usage()}
+    assert expiry_dates == {"FAR": "9999-01-01", "OLD": "1900-01-01", "LATE": "9999-12-30"}
+    assert "valid through 1900-01-01" in server.checkout(feature="OLD").body["detail"]
+    assert "starts on 9999-01-01" in server.checkout(feature="LATE").body["detail"]
+    assert "FAR 1.0 3 9999-01-01" in ConsoleClient(server).get_text()
+    assert "palserver_license_expiry_timestamp_seconds" in server.request("GET", "/metrics").body
+    assert server.run_command("reread").returncode == 0

@@ -1,5 +1,7 @@
 """The protocol's error responses and timestamps."""
 
+from datetime import datetime
+
 import pytest
 
 from palserver.model.problems import format_utc, problem_response
@@ -13,3 +15,9 @@ def test_empty_detail_is_omitted():
 @pytest.mark.parametrize("fraction_s, digits", [(0, "000"), (0.007, "007"), (0.9996, "999")])
 def test_timestamp_is_truncated_to_milliseconds(fraction_s, digits):
     assert format_utc(1_900_000_000 + fraction_s) == f"2030-03-17T17:46:40.{digits}Z"
+
+
+@pytest.mark.parametrize("day", ["0100-01-01", "1900-01-01", "3001-02-01", "9999-12-31"])
+def test_timestamp_can_have_any_year_that_license_allows(day):
+    timestamp = f"{day}T23:59:59.000Z"
+    assert format_utc(datetime.fromisoformat(timestamp).timestamp()) == timestamp
