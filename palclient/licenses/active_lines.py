@@ -18,6 +18,7 @@ from palclient.licenses.file.checks import ADD_SEATS_ADVICE, SECOND_FEATURE_ADVI
 from palclient.licenses.file.feature_lines import FeatureLine
 from palclient.licenses.file.joining import drop_lines
 from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.file.packages import FeatureEntitlement, iter_entitlements
 from palclient.licenses.file.supersede import get_start_date, list_superseded, mark_superseded
 from palclient.licenses.overlapping_orders import (
     count_licensed_seats,
@@ -33,6 +34,10 @@ OverriddenLines = dict[FeatureLine, FeatureLine]
 
 _KEEP_BOTH_ADVICE = "Keep both files."
 _INCREMENT_ADVICE = "If the seats were meant to add up, ask the publisher for INCREMENT lines."
+_NOT_STARTED_ADVICE = (
+    "No line for it is valid before that day (UTC). If this is a renewal, keep the current license"
+    " installed too. Otherwise, ask the publisher for an earlier START date."
+)
 _SORT_ADVICE = (
     "The lines differ in VENDOR_STRING or DUP_GROUP, so users of this version may occupy the seats"
     " for the newer version. To use this line first, add sort=1 before its SIGN= keyword."
@@ -232,6 +237,44 @@ def check_expiring_lines(
 
     warnings = check_expiry(served, today)
     return [warning for warning in warnings if not is_renewed(lines_by_number[warning.line])]
+
+
+def check_start_dates(
+    joined: LicenseFile, today: date, *, has_main: bool = False
+) -> list[Diagnostic]:
+    """Return a warning for each feature whose only unexpired lines start after ``today``.
+
+    The warning is on the line that starts first. If it names a package, it also stands for the
+    components that start with that line.
+    """
+    # The parser marks a line as superseded even if it is in effect until its successor starts.
+    future_lines = [
+        replace(line, superseded_by=None)
+        for line in joined.features
+        if get_start_date(line) > today and not line.is_expired(today)
+    ]
+    if not future_lines:
+        return []
+    served = select_active_lines(joined, today, has_main=has_main)
+    usable_names = {seats.name for seats in _iter_grants(served) if _is_valid(seats.line, today)}
+    future_grants = _iter_grants(replace(joined, features=tuple(future_lines)))
+    first_lines: dict[str, FeatureLine] = {}
+    for seats in sorted(future_grants, key=lambda seats: get_start_date(seats.line)):
+        if seats.name not in usable_names:
+            first_lines.setdefault(seats.name, seats.line)
+    log = DiagnosticLog()
+    for name, line in first_lines.items():
+        if name == line.name or first_lines.get(line.name) != line:
+            message = f"{format_excerpt(name)} cannot be used until {get_start_date(line)}."
+            log.warning(Token(line=line.line), message, _NOT_STARTED_ADVICE)
+    return list(log.warnings)
+
+
+def _iter_grants(license_file: LicenseFile) -> Iterator[FeatureEntitlement]:
+    """Yield the entitlements, except upgrades and uncounted components, which grant nothing."""
+    for seats in iter_entitlements(license_file):
+        if seats.line.kind != "UPGRADE" and (seats.count or not seats.package):
+            yield seats
 
 
 def _is_valid(line: FeatureLine, day: date) -> bool:

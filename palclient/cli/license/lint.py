@@ -15,8 +15,8 @@ from palclient.cli.license.arguments import parse_day, parse_public_key
 from palclient.cli.license.summary import get_today
 from palclient.cli.output import pluralize, print_json, print_message, print_result
 from palclient.errors import ConfigError
-from palclient.licenses.active_lines import check_expiring_lines
-from palclient.licenses.file.checks import check_servername
+from palclient.licenses.active_lines import check_expiring_lines, check_start_dates
+from palclient.licenses.file.checks import check_server_keys, check_servername
 from palclient.licenses.file.joining import OTHER_SERVERS, join_licenses
 from palclient.licenses.file.lexer import split_lines
 from palclient.licenses.file.model import LicenseFile
@@ -185,7 +185,7 @@ def _read_options(
 def _check_licenses(
     licenses: list[LicenseFile], options_file: OptionsFile | None, options: argparse.Namespace
 ) -> list[FileDiagnostic]:
-    """Validate the license files as a server would, then check expiry dates and ``--ini``."""
+    """Validate the license files as a server would, then check dates, keys and ``--ini``."""
     today = _get_check_date(options)
     publisher = read_key(options.key).public if options.key else options.publisher_key
     if options.publisher_key not in (None, publisher):
@@ -204,6 +204,9 @@ def _check_licenses(
         print_message(f"Signatures were not checked. {result.unverified_reason}")
     joined = join_licenses(licenses, main)
     problems = check_expiring_lines(joined, result.license, today, has_main=main is not None)
+    problems += check_start_dates(joined, today, has_main=main is not None)
+    if options.publisher_key:
+        problems += check_server_keys(result.license)
     if options.ini:
         from palclient.formats.ini import read_ini
 

@@ -23,6 +23,7 @@ from palclient.licenses.file.server_lines import (
     DEFAULT_HEARTBEAT_TIMEOUT_S,
     compute_heartbeat_timeout_s,
 )
+from palclient.licenses.file.supersede import get_start_date
 from palclient.models import ROLES
 from palclient.secrecy import hide_in_values
 
@@ -127,8 +128,11 @@ def _print_features(license_file: LicenseFile) -> None:
 
 
 def _format_validity(feature: FeatureLine) -> str:
-    """Format a feature's expiry date, noting whether it is superseded or expired."""
+    """Format a feature's expiry date, noting whether it starts later, is superseded or expired."""
     expiry = describe_trial(feature) or str(feature.expiry or "permanent")
+    start_date = get_start_date(feature)
+    if start_date > get_today():
+        expiry += f" (starts {start_date})"
     if feature.superseded_by:
         return f"{expiry} (superseded by line {feature.superseded_by})"
     return f"{expiry} (expired)" if feature.is_expired(get_today()) else expiry

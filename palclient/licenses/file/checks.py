@@ -246,6 +246,23 @@ def check_packages(parsed: ParsedLicenseLines, log: DiagnosticLog) -> None:
             log.warning(logical_line.tokens[1], message, advice)
 
 
+def check_server_keys(license_file: LicenseFile) -> tuple[Diagnostic, ...]:
+    """Warn about each server that has no key with which to prove that it is licensed."""
+    log = DiagnosticLog()
+    for server in license_file.servers:
+        if not server.key:
+            message = (
+                f"Server {format_excerpt(server.host)} has no KEY=, so applications that use"
+                " publisher_keys will reject it."
+            )
+            advice = (
+                "Create a key on the server with `palclient license keygen server.pem`, and ask the"
+                " publisher for a license with its public key."
+            )
+            log.warning(Token(line=server.line), message, advice)
+    return sorted_diagnostics(log)
+
+
 def check_expiry(license_file: LicenseFile, today: date) -> tuple[Diagnostic, ...]:
     """Warn about lines that have expired or will expire within 30 days, unless they are renewed."""
     log = DiagnosticLog()

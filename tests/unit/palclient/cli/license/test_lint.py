@@ -270,3 +270,94 @@ def test_lint_warns_if_key_overrides_different_publisher_key(capsys):
     assert json.loads(out)["errors"] == 0
     assert "--publisher-key is ignored" in err
     assert run_license(capsys, *command, read_key("key.pem").public.hex())[2] == ""
+
+
+SERVER_HEADER = "SERVER lic1 ANY 27000\nVENDOR acme\n"
+CURRENT_LINE = "FEATURE CAM acme 1.0 30-jun-2040 5"
+FUTURE_LINE = "FEATURE CAM acme 1.0 30-jun-2041 5 START=1-jul-2040"
+FUTURE_NODE_LOCKED_LINE = f"{NODE_LOCKED_LINE} START=1-jul-2040"
+START_WARNING = "{} cannot be used until 2040-07-01."
+
+
+def lint_start_dates(license_command, files, on="2040-06-15"):
+    """Lint a file for each list of lines, and return (path, line, message) of start warnings."""
+    for index, lines in enumerate(files):
+        text = "".join(f"{line} SIGN=0123ABCD\n" for line in lines)
+        Path(f"{index}.lic").write_text(SERVER_HEADER + text)
+    problems = json.loads(license_command(f"lint . --on {on} --json").out)["problems"]
+    return [
+        (problem["path"], problem["line"], problem["message"])
+        for problem in problems
+        if "cannot be used" in problem["message"]
+    ]
+
+
+@pytest.mark.parametrize(
+    "files, path, line, names",
+    [
+        ([[FUTURE_LINE]], "0.lic", 3, "CAM"),
+        ([[CURRENT_LINE, FUTURE_NODE_LOCKED_LINE]], "0.lic", 4, "DRAW"),
+        ([[CURRENT_LINE.replace("jun", "may")], [f"{FUTURE_LINE} SUPERSEDE"]], "1.lic", 3, "CAM"),
+        # Only the line that starts first is reported, even if a later one will supersede it.
+        (
+            [["INCREMENT CAM acme 1.0 permanent 1 START=1-jul-2041 SUPERSEDE", FUTURE_LINE]],
+            "0.lic",
+            4,
+            "CAM",
+        ),
+        (
+            [[FUTURE_LINE, 'PACKAGE CAM acme COMPONENTS="A B C D"']],
+            "0.lic",
+            3,
+            "CAM",
+        ),
+        (
+            [
+                [CURRENT_LINE, 'PACKAGE CAM acme COMPONENTS="MILL"'],
+                [FUTURE_LINE, 'PACKAGE CAM acme COMPONENTS="MILL TURN"'],
+            ],
+            "1.lic",
+            3,
+            "TURN",
+        ),
+    ],
+)
+def test_lint_warns_if_only_unexpired_lines_start_later(license_command, files, path, line, names):
+    assert lint_start_dates(license_command, files) == [(path, line, START_WARNING.format(names))]
+    assert lint_start_dates(license_command, files, on="2040-07-01") == []
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        [[CURRENT_LINE], [FUTURE_LINE]],
+        [[CURRENT_LINE], [f"{FUTURE_LINE} SUPERSEDE"]],
+        [[CURRENT_LINE, f"{FUTURE_LINE} SUPERSEDE"]],
+        [[CURRENT_LINE, FUTURE_LINE.replace("FEATURE", "INCREMENT")]],
+        [[LINE_UNTIL_JUNE_2040, FUTURE_NODE_LOCKED_LINE]],
+        [[LINE_UNTIL_JUNE_2040], [f"{FUTURE_NODE_LOCKED_LINE} SUPERSEDE"]],
+        [
+            ["FEATURE ALL acme 1.0 30-jun-2040 5", 'PACKAGE ALL acme COMPONENTS="CAM"'],
+            [FUTURE_LINE],
+        ],
+    ],
+)
+def test_lint_has_no_start_warning_for_renewal_of_current_license(license_command, files):
+    assert lint_start_dates(license_command, files) == []
+
+
+def test_lint_with_publisher_key_warns_about_each_server_without_key(
+    license_command, sign_template
+):
+    servers = (
+        f"SERVER a 01 27000\nSERVER b 02 27000 KEY={new_key().public.hex()}\nSERVER c 03 27000"
+    )
+    sign_template(f"{servers}\nVENDOR acme\nFEATURE CAM acme 1.0 permanent 5\n")
+    assert license_command("lint out.lic").out == "no errors, no warnings.\n"
+
+    publisher_key = read_key("key.pem").public.hex()
+    out = license_command(f"lint out.lic --publisher-key {publisher_key} --json").out
+    assert [problem["message"] for problem in json.loads(out)["problems"]] == [
+        f"Server {host} has no KEY=, so applications that use publisher_keys will reject it."
+        for host in "ac"
+    ]

@@ -100,3 +100,10 @@ def test_show_quotes_file_name_in_suggested_command(tmp_path, monkeypatch, capsy
 def test_show_prints_trial_length(sign_template, license_command):
     sign_template(f"{NODE_LOCKED_LINE} TRIAL_DAYS=21")
     assert "expires 21 days after the first use" in license_command("show out.lic").out
+
+
+@pytest.mark.parametrize("seats", ["5", "uncounted HOSTID=ANY"])
+@pytest.mark.parametrize("year, note", [(2900, " (starts 2900-02-01)"), (2001, "")])
+def test_show_prints_start_date_only_if_in_future(license_command, seats, year, note):
+    Path("l.dat").write_text(f"FEATURE A acme 1.0 31-dec-2930 {seats} START=1-feb-{year}\n")
+    assert f"expires 2930-12-31{note}, host ID" in license_command("show l.dat").out
