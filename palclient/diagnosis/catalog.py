@@ -58,8 +58,8 @@ def _failure(advice: str, *, reported_as: str = "") -> FindingDefinition:
     return FindingDefinition(verdict=Verdict.FAILURE, advice=advice, reported_as=reported_as)
 
 
-def _warning(advice: str) -> FindingDefinition:
-    return FindingDefinition(verdict=Verdict.WARNING, advice=advice)
+def _warning(advice: str, *, reported_as: str = "") -> FindingDefinition:
+    return FindingDefinition(verdict=Verdict.WARNING, advice=advice, reported_as=reported_as)
 
 
 _CORRECT_NAMES = "Correct SERVERNAME. Run `palclient config` to see where it is set."
@@ -320,12 +320,17 @@ CLOCKS = CheckDefinition(
             "Correct this server's clock. It determines when licenses start and expire, and the"
             " timestamps in logs."
         ),
+        "either-clock": _failure(
+            "Check the date, time and time zone on this computer and on the server, and correct"
+            " the one that is wrong. The server's clock determines when licenses start and expire.",
+            reported_as="server-clock",
+        ),
         "own-clock": _warning(
             "Correct this computer's clock. The wrong time can cause certificate errors and"
             " misleading log timestamps."
         ),
     },
-    redactable=("server-clock", "own-clock"),
+    redactable=("server-clock", "either-clock", "own-clock"),
 )
 FEATURES = CheckDefinition(
     code="PAL-D14",
@@ -344,8 +349,13 @@ FEATURES = CheckDefinition(
         "expired": _failure(_NEW_LICENSE),
         "full": _failure(_WAIT),
         "some-full": _warning("`palclient status --usage` shows who holds the seats."),
+        "no-seats": _warning(
+            "The feature's license may start later. Run `palclient license lint` on the servers'"
+            " license files.",
+            reported_as="some-full",
+        ),
     },
-    redactable=("unknown", "expired", "full", "some-full"),
+    redactable=("unknown", "expired", "full", "some-full", "no-seats"),
 )
 SEAT = CheckDefinition(
     code="PAL-D15",

@@ -22,6 +22,7 @@ from palclient.diagnosis.data import DiagnosticData
 from palclient.errors import CheckoutDenied, PalError, TriadUnavailable
 from palclient.formats.access_key import explain_quoted_key
 from palclient.formats.search_path import contains_only_servers
+from palclient.licenses.active_lines import check_start_dates
 from palclient.licenses.file.checks import check_expiry, check_servername
 from palclient.models import DEFAULT_PORTS, FeatureUsage, NodeStatus
 from palclient.secrecy import hide_secrets
@@ -349,7 +350,8 @@ def _check_license_file(data: DiagnosticData) -> Assessment:
     if data.license_file is None:
         return SkippedCheck(message="no license file was given")
     file = data.license_file
-    problems = (*file.problems, *check_expiry(file, data.at.date()))
+    today = data.at.date()
+    problems = (*file.problems, *check_expiry(file, today), *check_start_dates(file, today))
     findings: list[tuple[str, str]] = [
         (problem.severity, f"line {problem.line}: {problem.message}") for problem in problems
     ]
@@ -493,12 +495,13 @@ def _check_clocks(data: DiagnosticData) -> Assessment:
     # If several servers agree with each other, it is this computer's clock that is wrong.
     if abs(median) > MAX_CLOCK_SKEW and servers_agree and len(offsets) > 1:
         return "", [("own-clock", f"This computer is {_format_offset(-median)} all servers")]
+    reason = "server-clock" if len(offsets) > 1 else "either-clock"
     findings = [
-        ("server-clock", f"{endpoint} is {_format_offset(offset)} this computer")
+        (reason, f"{endpoint} is {_format_offset(offset)} this computer")
         for endpoint, offset in offsets.items()
         if abs(offset) > MAX_CLOCK_SKEW
     ]
-    return "in sync", findings
+    return f"within {MAX_CLOCK_SKEW.seconds // 60} minutes of this computer", findings
 
 
 def _measure_clock_offset(node: NodeStatus, local_time: datetime) -> timedelta | None:
@@ -539,28 +542,37 @@ def _check_features(data: DiagnosticData) -> Assessment:
 
 
 def _assess_pools(pools: list[FeatureUsage], granted_feature: str | None, today: str) -> Assessment:
-    """Report the seat pools that are full or have expired. ``today`` is an ISO date."""
-    full_pools = [pool for pool in pools if not _has_free_seat(pool, granted_feature)]
-    free_pool_count = len(pools) - len(full_pools)
-    reason = "some-full" if free_pool_count else "full"
+    """Report the seat pools that are full, have expired or have no seats.
+
+    ``today`` is an ISO date. A license that starts later is only a warning, since it may have been
+    installed early on purpose.
+    """
+    full_pools = [pool for pool in pools if _is_full(pool, granted_feature)]
+    reason = "full" if len(full_pools) == len(pools) else "some-full"
     findings = [(reason, f"{pool.feature}: {_format_seats(pool)}") for pool in full_pools]
-    findings += [
-        ("expired", f"{pool.feature}: expired on {pool.expires}")
-        for pool in pools
+    for pool in pools:
         # ``expires`` is an ISO date, or a word such as "permanent".
-        if pool.expires[:1].isdecimal() and pool.expires < today
-    ]
+        if pool.expires[:1].isdecimal() and pool.expires < today:
+            findings.append(("expired", f"{pool.feature}: expired on {pool.expires}"))
+        elif _has_no_seats(pool):
+            cause = pool.note or "no seats are licensed today"
+            findings.append(("no-seats", f"{pool.feature}: {cause}"))
     if len(pools) == 1:
         return f"{pools[0].feature}: {_format_seats(pools[0])}", findings
-    return f"{free_pool_count} of {len(pools)} have free seats", findings
+    success_message = f"{len(pools)} of {len(pools)} have free seats"  # only without findings
+    return success_message, findings
 
 
-def _has_free_seat(pool: FeatureUsage, granted_feature: str | None) -> bool:
+def _is_full(pool: FeatureUsage, granted_feature: str | None) -> bool:
     # Only the test checkout can tell whether a reserved seat is for this user.
     if pool.reserved and pool.feature == granted_feature:
-        return True
-    # A feature without a number of seats is unlimited, or its note says why it has none.
-    return pool.in_use + pool.reserved < pool.total or not pool.total
+        return False
+    return 0 < pool.total <= pool.in_use + pool.reserved
+
+
+def _has_no_seats(pool: FeatureUsage) -> bool:
+    # In place of a total, lmstat has a note: either an error, or that the feature is uncounted.
+    return pool.note.startswith("Error") if pool.note else not pool.total
 
 
 def _format_seats(pool: FeatureUsage) -> str:

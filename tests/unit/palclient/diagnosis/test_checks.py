@@ -9,6 +9,7 @@ import pytest
 from palclient import Check, NodeStatus, Verdict, find_servername
 from palclient.diagnosis.checks import CHECKS, run_checks
 from palclient.diagnosis.data import DiagnosticData
+from palclient.licenses.file.reader import read_license_file
 from palclient.models import ROLES, FeatureUsage, Grant, TriadStatus
 from palclient.values import replace
 
@@ -232,3 +233,46 @@ def test_timeout_reading_config_advises_checking_drive():
     assert check.verdict == Verdict.FAILURE
     assert "could not be read in time. Check the drive" in check.found
     assert "SERVERNAME" not in check.advice
+
+
+@pytest.mark.parametrize("other_pools", [(), (make_usage("B", 5, 0),), (make_usage("B", 5, 5),)])
+def test_feature_without_valid_seats_is_warning(other_pools: tuple[FeatureUsage, ...]) -> None:
+    """A server reports no seats for a feature whose license starts later."""
+    [problem] = find_problems(make_data(usage=(make_usage("A", 0, 0), *other_pools)))
+    assert (problem.code, problem.verdict) == ("PAL-D14", Verdict.WARNING)
+    assert problem.reason == "some-full"
+    assert "A: no seats are licensed today" in problem.found
+
+
+def test_expired_feature_is_reported_only_as_expired() -> None:
+    [problem] = find_problems(make_data(usage=(make_usage("A", 0, 0, "2001-01-01"),)))
+    assert problem.found == "A: expired on 2001-01-01"
+
+
+def test_flexnet_feature_without_count_has_seats_unless_lmstat_reports_error() -> None:
+    uncounted = replace(make_usage("A", 0, 0), note="Uncounted, node-locked")
+    unserved = replace(make_usage("B", 0, 0), note="Error: 5 licenses")
+    [problem] = find_problems(make_data(usage=(uncounted, unserved)))
+    assert (problem.verdict, problem.found) == (Verdict.WARNING, "B: Error: 5 licenses")
+
+
+def test_license_file_that_starts_later_is_warning() -> None:
+    servers = "SERVER a 01 1\nSERVER b 02 2\nSERVER c 03 3\nVENDOR v\n"
+    text = f"{servers}FEATURE A v 1 permanent 5 START=1-jan-2900 SIGN=0123ABCD\n"
+    [problem] = find_problems(make_data(license_file=read_license_file(text.encode())))
+    assert (problem.code, problem.verdict) == ("PAL-D09", Verdict.WARNING)
+    assert "line 5: A cannot be used until 2900-01-01." in problem.found
+
+
+def test_clock_advice_with_one_server_allows_for_either_clock() -> None:
+    data = make_data((with_clock_offset(NODES[0], days=400),))
+    [check] = (check for check in run_checks(data) if check.code == "PAL-D13")
+    assert (check.verdict, check.reason) == (Verdict.FAILURE, "server-clock")
+    assert "this computer and on the server" in check.advice
+
+
+def test_clock_summary_states_tolerance() -> None:
+    """The servers warn about smaller differences, which "in sync" would contradict."""
+    data = make_data((NODES[0], with_clock_offset(NODES[1], minutes=4), NODES[2]))
+    [check] = (check for check in run_checks(data) if check.code == "PAL-D13")
+    assert (check.verdict, check.found) == (Verdict.OK, "within 5 minutes of this computer")
