@@ -17,9 +17,10 @@ from palclient.client.sources.local.usage_record import LicenseUsageRecord
 from palclient.errors import ConfigError, LocalLicenseRefused, PalError
 from palclient.keys.schedule import DAY_S
 from palclient.licenses.computer import is_this_computer
-from palclient.licenses.file.feature_lines import FeatureLine, parse_date
+from palclient.licenses.file.feature_lines import FeatureLine
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.file.supersede import get_start_date
 from palclient.licenses.local import is_trial
 from palclient.licenses.versions import version_key
 from palclient.values import Value
@@ -55,7 +56,7 @@ def read_terms(
     with suppress(PalError):
         for line in read_license_file(path).features:
             if line.name == feature and not is_trial(line):
-                start_dates[line] = _get_start_date(line)
+                start_dates[line] = get_start_date(line)
     for line in sorted(start_dates, key=start_dates.__getitem__):
         if last_day is None or start_dates[line] - last_day > timedelta(days=1):
             break
@@ -115,7 +116,7 @@ def _find_first_effective_day(
         if line.name == feature and is_trial(line):
             continue  # The user may already have used up this trial.
         if not any(_makes_redundant(old_line, line, today) for old_line in old_file.features):
-            start_dates.append(max(today, _get_start_date(line)))
+            start_dates.append(max(today, get_start_date(line)))
     return min(start_dates, default=None)
 
 
@@ -126,13 +127,9 @@ def _makes_redundant(old_line: FeatureLine, new_line: FeatureLine, today: date) 
         and is_this_computer(old_line.hostid or "")
         and (is_trial(new_line) or not is_trial(old_line))
         and version_key(old_line.version) >= version_key(new_line.version)
-        and _get_start_date(old_line) <= max(today, _get_start_date(new_line))
+        and get_start_date(old_line) <= max(today, get_start_date(new_line))
         and (old_line.expiry or date.max) >= (new_line.expiry or date.max)
     )
-
-
-def _get_start_date(line: FeatureLine) -> date:
-    return parse_date(line.attribute("START") or "") or date.min
 
 
 def read_last_reminder(product_name: str) -> float:
