@@ -15,10 +15,13 @@ from palclient.translation.user_messages import (
     CONFIG_PROBLEMS,
     DENIALS,
     DENIED,
+    EXPIRED_BY_CLOCK,
+    EXPIRED_DETAIL,
     FILE_HINTS,
     LOCAL_REFUSALS,
     LOCAL_REFUSED,
     LOSSES,
+    NOT_SIGNED_OUTCOME,
     REISSUE_ADVICE,
     SITE_SERVER_DIFFERS,
     TOO_FEW_FREE,
@@ -308,6 +311,8 @@ class NoServerReachable(TriadUnavailable):
             if probe.outcome in UNUSABLE:
                 if UNKNOWN_ISSUER_DETAIL in probe.detail:
                     return translate(UNKNOWN_ISSUER)
+                if probe.outcome == NOT_SIGNED_OUTCOME and probe.detail.endswith(EXPIRED_DETAIL):
+                    return translate(EXPIRED_BY_CLOCK)
                 return translate(UNUSABLE[probe.outcome])
         return translate(self._for_user)
 

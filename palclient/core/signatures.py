@@ -11,13 +11,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Collection, Mapping, Sequence
-from datetime import date
+from datetime import UTC, date, datetime, timedelta
 from hashlib import sha256
+from math import inf
 from typing import Any
 
 from palclient.core.flow import FailureKind, HttpRequest, HttpResponse, RequestFailure
 from palclient.core.json_fields import InvalidReplyError, read_text
 from palclient.core.protocol import parse_body
+from palclient.translation.user_messages import EXPIRED_DETAIL
 from palclient.values import Value, replace
 
 # A triad needs only a few licenses, but an untrusted server could send any number.
@@ -27,18 +29,34 @@ BORROW_PATH_PREFIX = "/v1/borrows/"
 _DEFAULT_TERMS = {"license_expires": "permanent", "vendor_string": ""}
 
 
+class SignedSeats(Value):
+    """The seats that one signed line gives one feature.
+
+    Attributes:
+        count: The number of seats, including overdraft. It is infinite for an uncounted line.
+        start: The first valid day in UTC.
+        expiry: The last valid day in UTC, or None if the line is permanent.
+        overlap_group: Equal for lines whose seats do not add up.
+    """
+
+    count: float
+    start: date
+    expiry: date | None
+    overlap_group: str | int
+
+
 class SignedLicense(Value):
     """The parts of a server's license file that the publisher has signed.
 
     Attributes:
         server_keys: The public keys of the servers that may grant seats under this license.
-        seats: For each feature, each line's seat count and expiry date. None means unlimited.
+        seats: For each feature, the seats of each of its lines.
         tampered: The features that have an unsigned line in addition to their signed lines.
         terms: For each feature, each line's expiry date and ``VENDOR_STRING``.
     """
 
     server_keys: frozenset[str]
-    seats: Mapping[str, Sequence[tuple[int | None, date | None]]]
+    seats: Mapping[str, Sequence[SignedSeats]]
     tampered: frozenset[str]
     terms: Mapping[str, Sequence[tuple[date | None, str]]]
 
@@ -57,20 +75,28 @@ class SignedLicense(Value):
                 return terms
         return None
 
-    def explain_rejection(self, feature: str, count: int, today: date) -> str:
-        """Return why this license does not cover ``count`` seats of ``feature``, or ""."""
+    def explain_rejection(
+        self, feature: str, count: int, today: date, borrowed_until: float = 0.0
+    ) -> str:
+        """Return why this license does not cover ``count`` seats of ``feature``, or "".
+
+        The server uses the UTC date, which may be one day behind ``today``, so what it could grant
+        yesterday is covered too. That excludes a seat that is borrowed beyond the end of that day,
+        since ``borrowed_until``, a Unix time, is the same in every time zone.
+        """
         lines = self.seats.get(feature, ())
         if not lines:
             return f"its license has no signed line for {feature}"
         if feature in self.tampered:
             # Reject the whole feature: we cannot tell whether a seat came from the unsigned line.
             return f"its license has a line for {feature} that the publisher has not signed"
-        seat_counts = [seats for seats, expiry in lines if expiry is None or expiry >= today]
-        if not seat_counts:
-            return f"its license for {feature} has expired"
-        is_unlimited = None in seat_counts
-        total = sum(seats or 0 for seats in seat_counts)
-        if not is_unlimited and count > total:
+        # Ignore the start dates here, because the server's date may also be ahead of ``today``.
+        total = sum(line.count for line in lines if line.expiry is None or line.expiry >= today)
+        if borrowed_until <= datetime(today.year, today.month, today.day, tzinfo=UTC).timestamp():
+            total = max(total, _count_seats_on(today - timedelta(days=1), lines))
+        if not total:
+            return f"its license for {feature} {EXPIRED_DETAIL}"
+        if count > total:
             return f"its license has only {total} seats of {feature}"
         return ""
 
@@ -96,6 +122,16 @@ class SignedLicense(Value):
         if used_features and not any(feature in self.seats for feature in used_features):
             return "its license has none of the features that this client uses"
         return response
+
+
+def _count_seats_on(day: date, lines: Sequence[SignedSeats]) -> float:
+    """Return the most seats that a server can grant on ``day`` from one feature's lines."""
+    seats_by_group: dict[str | int, float] = {}
+    for line in lines:
+        if line.start <= day <= (line.expiry or date.max):
+            group = line.overlap_group
+            seats_by_group[group] = max(seats_by_group.get(group, 0), line.count)
+    return sum(seats_by_group.values())
 
 
 def _get_request_features(request: HttpRequest) -> Mapping[str, str]:
@@ -294,12 +330,26 @@ def _check_grant(server_license: SignedLicense, response: HttpResponse, today: d
     count = grant.get("count")
     if not isinstance(count, int):
         return "its grant has no count of seats"
-    if problem := server_license.explain_rejection(str(grant.get("feature")), count, today):
+    feature = str(grant.get("feature"))
+    if problem := server_license.explain_rejection(feature, count, today, _read_borrow_end(grant)):
         return problem
     has_terms = any(name in grant for name in _DEFAULT_TERMS)
     if has_terms and server_license.find_terms(grant, today) is None:
         return "its grant has an expiry date or a vendor string that the publisher has not signed"
     return ""
+
+
+def _read_borrow_end(grant: Mapping[str, Any]) -> float:
+    """Return the Unix time until which a grant is borrowed: 0 if it is not, infinite if invalid."""
+    if "borrowed_until" not in grant:
+        return 0.0
+    # Imported late, because most applications never borrow.
+    from palclient.core.borrowing import read_time
+
+    try:
+        return read_time(grant, "borrowed_until")
+    except InvalidReplyError:
+        return inf
 
 
 def _hash_request(nonce: str, request: HttpRequest) -> str:

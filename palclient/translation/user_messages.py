@@ -76,9 +76,10 @@ NO_TLS = mark(
     " address that you entered require one. Check your network or VPN connection and the name of"
     " the server, or ask your administrator."
 )
+NOT_SIGNED_OUTCOME = "not signed"
 # Keyed by `Probe.outcome`, for servers that were reached but could not be used.
 UNUSABLE = {
-    "not signed": mark(
+    NOT_SIGNED_OUTCOME: mark(
         "The license server has no license from the publisher of this program. Check the name of"
         " the server, or ask your administrator."
     ),
@@ -94,6 +95,13 @@ UNKNOWN_ISSUER_DETAIL = "its certificate has an unknown issuer"
 UNKNOWN_ISSUER = mark(
     "The server that responded has a certificate from an authority that this computer does not"
     " trust. Check your network or VPN connection, or ask your administrator."
+)
+# Ends the detail of a "not signed" probe if the server granted a seat that has expired by the
+# client's clock. It is also part of a ``BorrowedSeat.problem`` value, so it must never be reworded.
+EXPIRED_DETAIL = "has expired"
+EXPIRED_BY_CLOCK = mark(
+    "The license has expired according to this computer's clock. Check this computer's date, or ask"
+    " your administrator."
 )
 
 SITE_SERVER_DIFFERS = mark(

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import dataclasses
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from datetime import date
+from itertools import chain
+from math import inf
 
 from palclient.core.flow import Exchange, HttpResponse, PendingRequest, RequestFailure
-from palclient.core.signatures import ResponseVerifier, SignedLicense
+from palclient.core.signatures import ResponseVerifier, SignedLicense, SignedSeats
 from palclient.errors import LicenseFileError
 from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.packages import FeatureEntitlement, iter_entitlements
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import SignatureStatus, check_signature, verify
+from palclient.licenses.file.supersede import get_start_date
 from palclient.platforms.locks import Waker
 from palclient.transport import Transport
 from palclient.values import replace
@@ -25,7 +28,8 @@ def new_verifier(publisher_keys: Collection[bytes]) -> ResponseVerifier:
     return ResponseVerifier(
         read_license=lambda text: read_signed_license(text, publisher_keys),
         verify=verify,
-        today=date.today,
+        # Verifiers are cached, so they must not keep the method of freezegun's temporary class.
+        today=lambda: date.today(),  # noqa: DTZ011, PLW0108
     )
 
 
@@ -40,25 +44,45 @@ def read_signed_license(text: str, publisher_keys: Collection[bytes]) -> SignedL
     except (LicenseFileError, UnicodeEncodeError):
         return None
     signed_lines = _find_signed_lines(license_file, publisher_keys)
-    tampered = set()
-    seats: dict[str, list[tuple[int | None, date | None]]] = {}
+    expansions, tampered = _expand_lines(license_file, signed_lines)
+    seats: dict[str, list[SignedSeats]] = {}
     terms: dict[str, list[tuple[date | None, str]]] = {}
-    features = list(_iter_all_entitlements(license_file, signed_lines))
-    for feature in features:
-        if _is_signed(feature, signed_lines):
-            # None means an unlimited number of seats.
-            count = feature.count + feature.overdraft if feature.count else None
-            expiry = feature.line.expiry
-            seats.setdefault(feature.name, []).append((count, expiry))
-            terms.setdefault(feature.name, []).append((expiry, feature.vendor_string))
-        else:
-            tampered.add(feature.name)
+    for (name, line), count in _count_most_seats(expansions).items():
+        # FEATURE lines of the same name do not add up, whereas each INCREMENT line adds seats.
+        group = line.name if line.kind == "FEATURE" else line.line
+        seats.setdefault(name, []).append(
+            SignedSeats(
+                count=count, start=get_start_date(line), expiry=line.expiry, overlap_group=group
+            )
+        )
+        terms.setdefault(name, []).append((line.expiry, line.attribute("VENDOR_STRING") or ""))
     if not seats:
         return None
-    # If a package has an unsigned line, distrust its components too, as they share its seats.
-    tampered |= {feature.name for feature in features if feature.line.name in tampered}
     keys = frozenset(server.key for server in license_file.servers if server.key)
     return SignedLicense(server_keys=keys, seats=seats, tampered=frozenset(tampered), terms=terms)
+
+
+def _expand_lines(
+    license_file: LicenseFile, signed_lines: Collection[int]
+) -> tuple[list[list[FeatureEntitlement]], set[str]]:
+    """Return each possible expansion of the signed lines, and the features to distrust."""
+    entitlements = list(iter_entitlements(license_file))
+    known_features = {entry.name for entry in entitlements}
+    tampered = {entry.name for entry in entitlements if not _is_signed(entry, signed_lines)}
+
+    def is_harmless(entry: FeatureEntitlement) -> bool:
+        """Another definition of a distrusted package must not spoil a feature's other lines."""
+        return entry.line.name not in tampered or entry.name not in known_features
+
+    expansions = [[entry for entry in entitlements if _is_signed(entry, signed_lines)]]
+    expansions += (
+        list(filter(is_harmless, expansion))
+        for expansion in _expand_signed_packages(license_file, signed_lines)
+    )
+    # If a package has an unsigned line, distrust its components too, as they share its seats.
+    all_entitlements = chain(entitlements, *expansions)
+    tampered |= {entry.name for entry in all_entitlements if entry.line.name in tampered}
+    return expansions, tampered
 
 
 def _is_signed(feature: FeatureEntitlement, signed_lines: Collection[int]) -> bool:
@@ -80,24 +104,42 @@ def _find_signed_lines(license_file: LicenseFile, publisher_keys: Collection[byt
     }
 
 
-def _iter_all_entitlements(
-    license_file: LicenseFile, signed_lines: Collection[int]
-) -> Iterator[FeatureEntitlement]:
-    """Yield every licensed feature, even if several packages have the same name.
+def _count_most_seats(
+    expansions: Iterable[Iterable[FeatureEntitlement]],
+) -> dict[tuple[str, FeatureLine], float]:
+    """Map each feature and line to the most seats, with overdraft, that one expansion gives them.
 
-    A server sends its license files joined into one text. Two of them may define a package with the
-    same name. Normal parsing uses only one definition, so the others are expanded separately.
+    Expansions are alternative readings of the same lines, so their seats must not add up.
     """
-    entitlements = list(iter_entitlements(license_file))
-    yield from entitlements
-    known_features = {entitlement.name for entitlement in entitlements}
-    expanded_line_numbers = {entry.package.line for entry in entitlements if entry.package}
-    signed_features = [feature for feature in license_file.features if feature.line in signed_lines]
+    most_seats: dict[tuple[str, FeatureLine], float] = {}
+    for expansion in expansions:
+        # A package can list a component several times, with different versions.
+        seats: dict[tuple[str, FeatureLine], float] = {}
+        for entry in expansion:
+            key = entry.name, entry.line
+            seats[key] = seats.get(key, 0) + (entry.count + entry.overdraft if entry.count else inf)
+        for key, count in seats.items():
+            most_seats[key] = max(most_seats.get(key, 0), count)
+    return most_seats
+
+
+def _expand_signed_packages(
+    license_file: LicenseFile, signed_lines: Collection[int]
+) -> Iterator[Iterator[FeatureEntitlement]]:
+    """Yield, for each signed package, what the signed lines would provide with that one alone.
+
+    Several orders may define a package with the same name. The server pairs each line with the
+    definition in its own file, but sends one text that no longer shows the files. Allowing any
+    definition gives a dishonest server nothing, since it could send only the one that it prefers.
+    """
+    signed_features: dict[str, list[FeatureLine]] = {}
+    for line in license_file.features:
+        if line.line in signed_lines:
+            signed_features.setdefault(line.name, []).append(line)
     for package in _list_signed_packages(license_file, signed_lines):
-        if package.line not in expanded_line_numbers:
-            for entitlement in _expand_package(license_file, package, signed_features):
-                if entitlement.name not in known_features:
-                    yield entitlement
+        enabling_lines = tuple(signed_features.get(package.name, ()))
+        isolated = dataclasses.replace(license_file, features=enabling_lines, packages=(package,))
+        yield iter_entitlements(isolated)
 
 
 def _list_signed_packages(
@@ -111,15 +153,6 @@ def _list_signed_packages(
         if package.line in signed_lines
     }
     return list(packages_by_signature.values())
-
-
-def _expand_package(
-    license_file: LicenseFile, package: PackageLine, features: list[FeatureLine]
-) -> Iterator[FeatureEntitlement]:
-    """Return the features that ``package`` would provide if it were the only one in the file."""
-    enabling_lines = tuple(line for line in features if line.name == package.name)
-    isolated = dataclasses.replace(license_file, features=enabling_lines, packages=(package,))
-    return iter_entitlements(isolated)
 
 
 class SignatureVerifyingTransport:

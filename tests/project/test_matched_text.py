@@ -46,6 +46,7 @@ def test_text_matched_by_other_releases_is_unchanged():
         "electing",
     )
     assert user_messages.UNKNOWN_ISSUER_DETAIL == "its certificate has an unknown issuer"
+    assert user_messages.EXPIRED_DETAIL == "has expired"
     assert models.IDLE_REASON == "it was idle"
 
 
@@ -71,6 +72,7 @@ def referenced_names(location):
         ("NO_RESPONSE_DETAIL", "palclient.transport.connection", "palclient.core.error_messages"),
         ("SHORT_TIMEOUT_DETAIL", "palclient.transport.dialer", "palclient.diagnosis.checks"),
         ("UNKNOWN_ISSUER_DETAIL", "palclient.transport.tls_errors", "palclient.errors"),
+        ("EXPIRED_DETAIL", "palclient.core.signatures", "palclient.errors"),
         ("DAEMON_PREFIX", "palclient.lmstat.servers", "palclient.cli.lmstat"),
         ("LOG_PEER_CONNECTED", "palserver.triad.node", "palserver.node.monitors.state_inspection"),
         ("LOG_MASTER", "palserver.node.node", "palserver.node.monitors.state_inspection"),

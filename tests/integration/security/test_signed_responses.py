@@ -205,6 +205,19 @@ def test_grant_is_rejected_if_license_or_server_key_is_invalid(
     assert expected_text in checkout_rejection_reason(master)
 
 
+@pytest.mark.parametrize(
+    "master, advice",
+    [
+        (SigningStubMaster(make_license(feature="X 1-jan-2020 5")), "this computer's date"),
+        (SigningStubMaster(key=new_key()), "the name of the server"),
+    ],
+)
+def test_user_message_says_what_to_check(master: SigningStubMaster, advice: str) -> None:
+    with verifying_client(master) as client, pytest.raises(NoServerReachable) as caught:
+        client.checkout("X", timeout=0)
+    assert caught.value.user_message.endswith(f"Check {advice}, or ask your administrator.")
+
+
 def test_grant_of_more_seats_than_licensed_is_rejected() -> None:
     """The stub master grants any count, although its license has five seats."""
     with (
