@@ -1,4 +1,4 @@
-"""Share each server's health and warnings through etcd, so that any console can show them."""
+"""Share each server's health and warnings through etcd, for consoles and `outdated_license`."""
 
 from __future__ import annotations
 
@@ -6,11 +6,9 @@ import json
 from contextlib import suppress
 
 from palserver.model.alerts import ServerHealth
-from palserver.triad.election.session import LIVE_PREFIX
+from palserver.triad.election.session import HEALTH_PREFIX
 from palserver.triad.etcd.client import EtcdError
 from palserver.triad.store import EtcdStore
-
-HEALTH_PREFIX = LIVE_PREFIX + "conditions/"
 
 MAX_WARNINGS = 20
 MAX_WARNING_LENGTH = 1_000
@@ -46,12 +44,9 @@ def read_peer_health(store: EtcdStore) -> dict[str, ServerHealth]:
         return {}
     health_by_name = {}
     for peer in store.cluster.peers:
-        if entry := store.session.entries.get(HEALTH_PREFIX + peer.server):
-            with suppress(ValueError, TypeError, KeyError):
-                report = json.loads(entry.value)
-                health_by_name[peer.name] = ServerHealth(
-                    report["health"], list(map(str, report["warnings"]))
-                )
+        if HEALTH_PREFIX + peer.server in store.session.entries:
+            if health := store.session.get_health(peer.server):
+                health_by_name[peer.name] = health
         elif not peer.served_digests:  # Only old releases leave this field empty.
             warning = (
                 "This server runs an older palserver. Run `palclient status` to see its warnings."

@@ -19,9 +19,9 @@ from palserver.config.settings import Settings
 from palserver.events.event import AuditEvent
 from palserver.licensing.rules.pool_lines import build_pool_lines
 from palserver.model import timing
-from palserver.model.alerts import ServerHealth
+from palserver.model.alerts import ServerHealth, has_valid_line
 from palserver.model.clock_trust import ClockOffsets
-from palserver.model.digests import digest_configuration, with_access_keys
+from palserver.model.digests import differing_parts, digest_configuration, with_access_keys
 from palserver.model.matched_text import LOG_PEER_CONNECTED
 from palserver.model.problems import ApiResponse
 from palserver.model.requests import Checkout, ClientCall, Renew, Return, Status
@@ -121,6 +121,8 @@ class TriadNode(LicenseServerNode):
         self._etcd_tls = files.etcd_tls
         self._connected_peers: set[str] = set()
         self._last_peer_clocks: dict[str, ClockOffsets] = {}
+        self._license_sources = files.sources
+        self._earlier_digests = ""  # Of the same files, before their active lines last changed.
         super().__init__(settings, files, store, debug_log, port=port)
         # Publish the history file's ID, so that reports can detect a missing history.
         self.history.user_history.create()
@@ -137,6 +139,7 @@ class TriadNode(LicenseServerNode):
         self._forwarder = RequestForwarder(store)
         self._relay_executor = RelayExecutor(self, store)
         store.on_change = self.on_cluster_change
+        store.outdated_license.is_outdated = self._is_license_outdated
         store.clock_exchange.local_offsets = self.clock_monitor.local
         # Let etcd outage messages include the alerts about the local etcd member.
         store.etcd_health.get_local_faults = lambda: [
@@ -159,6 +162,9 @@ class TriadNode(LicenseServerNode):
         store.prober.features = files.features
         store.prober.has_tls = files.tls is not None
         store.handover.is_enabled = not files.settings.no_step_aside
+        has_same_files = files.sources is self._license_sources
+        self._earlier_digests = store.local.served_digests if has_same_files else ""
+        self._license_sources = files.sources
         self._update_server_info(local, files)
         store.request_poll()
         min_ttl_s = configuration.min_safe_ttl_s(files.license)
@@ -191,6 +197,24 @@ class TriadNode(LicenseServerNode):
             keep_names=files.settings.keep_names or 0,
             signing_license=files.signer.license_digest if files.signer else "",
             publisher_keys=sorted(publisher_keys),
+        )
+
+    def _is_license_outdated(self, peer: PublishedServerInfo) -> bool:
+        """Whether this server has no valid license line, and ``peer`` has a different license."""
+        if not self._has_other_license(peer):
+            return False
+        # Judge by the majority's clock. A machine that was off for long may start years behind.
+        self.poll_clock()
+        self.update_active_license_lines()
+        is_licensed = has_valid_line(self.files.lines, self.license_time_s())
+        return not is_licensed and self._has_other_license(peer)
+
+    def _has_other_license(self, peer: PublishedServerInfo) -> bool:
+        # Identical files can change their active lines at midnight, which a peer may reach later.
+        return all(
+            "licenses" in differing_parts(digests, peer.served_digests)
+            for digests in (self.store.local.served_digests, self._earlier_digests)
+            if digests
         )
 
     def handle_call(self, call: ClientCall) -> ResponseFuture:
@@ -347,7 +371,7 @@ class TriadNode(LicenseServerNode):
         return read_peer_health(self.store) | super().health_by_server()
 
     async def publish_health(self) -> None:
-        """Publish this server's health for its peers' consoles every second, until canceled."""
+        """Publish this server's health for its peers every second, until canceled."""
         while True:
             await publish_local_health(self.store, self.health_by_server()[self.name])
             await asyncio.sleep(HEALTH_PUBLISH_INTERVAL_S)

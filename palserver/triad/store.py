@@ -136,6 +136,7 @@ class EtcdStore:
             request_poll=self.request_poll,
             cluster=ClusterState(local=local),
         )
+        self.outdated_license = self._elector.outdated_license
         # Reported until a seat table exists. It is random because clients trust any cluster ID that
         # two servers agree on.
         self._placeholder_cluster_id = secrets.token_hex(16)
@@ -362,6 +363,7 @@ class EtcdStore:
         self.handover.update(
             cluster, clock.elapsed_s(), is_master=self.is_master(), can_elect=self._can_elect
         )
+        self._update_outdated_license(cluster)
         local = self._build_local_info(cluster, local_write)
         self._lag_monitor.update(
             self._replica.lineage, cluster.lineage.last_write, self.etcd.timeout_s
@@ -369,6 +371,13 @@ class EtcdStore:
         self._elector.update_cluster_state(replace(cluster, local=local))
         self._publish_view()
         self.on_read()
+
+    def _update_outdated_license(self, cluster: ClusterState) -> None:
+        peer = cluster.other_candidate
+        report = self.session.get_health(peer.server) if peer else None
+        self.outdated_license.update(
+            cluster, report.health if report else "", clock.elapsed_s(), can_elect=self._can_elect
+        )
 
     def _build_local_info(self, cluster: ClusterState, local_write: WriteId) -> PublishedServerInfo:
         """Return this server's etcd record, updated with the state that affects elections.
@@ -393,9 +402,10 @@ class EtcdStore:
                 clock.wall_s() + delay_s
             )
         is_master = self.is_master()
+        prefers_peer = handover.stepped_aside_term or self.outdated_license.is_giving_way
         return replace(
             cluster.local,
-            is_ready=has_table and not handover.stepped_aside_term,
+            is_ready=has_table and not prefers_peer,
             has_vote=self.local_member.is_voting and has_probed,
             stranded_clients=handover.stranded_clients,
             stranded_term=handover.stranded_term,
@@ -412,7 +422,8 @@ class EtcdStore:
     def _has_table(self) -> bool:
         """Whether this server had loaded the current seat table at the last poll."""
         local = self.cluster.local
-        if local.stepped_aside_term:  # It publishes that it is not ready, whatever its table.
+        if local.stepped_aside_term or self.outdated_license.is_giving_way:
+            # It publishes that it is not ready, whatever its table.
             return self._replica.cache is not None and not local.has_lost_write
         return local.is_ready
 
@@ -589,10 +600,12 @@ class EtcdStore:
 
     @property
     def _can_take_over(self) -> bool:
-        """Whether this server could be elected if the master stopped now.
+        """Whether this server could be elected, and should be, if the master stopped now.
 
         An election is a write, so it is impossible while etcd is out of space.
         """
+        if self.outdated_license.is_giving_way:
+            return False
         cluster = self.cluster
         is_caught_up = self._has_table and not self._lag_monitor.is_lagging
         return is_caught_up and not cluster.needs_master_for_quorum and not self.etcd_health.is_full
@@ -625,6 +638,7 @@ class EtcdStore:
         triad_warnings = list(cluster.mismatch_warnings())
         triad_warnings += membership_alerts(cluster, self.server_names, self.prober, wall_s)
         triad_warnings += handover_warnings(cluster)
+        triad_warnings += self.outdated_license.warnings()
         triad_warnings += self._readiness_warnings()
         triad_warnings += self._rollback_detector.warnings()
         if self.session.has_duplicate_server:

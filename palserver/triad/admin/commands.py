@@ -290,8 +290,8 @@ class TriadCommandHandler(AdminCommandHandler):
                 "\n".join(
                     [*failures, *retention_notice, *(f"Warning: {text}" for text in warnings)]
                 ),
-                advice="This server has reloaded its files. A stopped server loads them when it"
-                " starts. Running servers are contacted through etcd, so check it with"
+                advice="This server has reloaded its files. Copy them to a stopped server before"
+                " you start it. Running servers are contacted through etcd, so check it with"
                 " `palclient doctor` and retry.",
             )
         return local_result | {"warnings": warnings}

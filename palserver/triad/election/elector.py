@@ -19,6 +19,7 @@ from palserver.model.roles import Role
 from palserver.model.timing import LONG_AGO, NEVER
 from palserver.store.base import MasterTerm
 from palserver.triad.election.missing_servers import MissingServerProber
+from palserver.triad.election.outdated_license import OutdatedLicensePolicy
 from palserver.triad.election.roster import ClusterState, PublishedServerInfo
 from palserver.triad.election.session import EtcdSession
 from palserver.triad.etcd.background_loop import RepeatingTask
@@ -45,6 +46,7 @@ class MasterElector:
 
     Attributes:
         cluster: The cluster state as of the last poll.
+        outdated_license: Whether this server gives way, as of the last poll.
         table_watch: The task that keeps ``replica`` current on a standby. It holds the replica's
             lock, so it must be stopped before this server writes as master.
         lease_valid_until: The `clock.elapsed_s` time after which the etcd lease may have expired.
@@ -70,6 +72,7 @@ class MasterElector:
         self.prober = prober
         self.table_watch = table_watch
         self.request_poll = request_poll
+        self.outdated_license = OutdatedLicensePolicy()
         # The etcd condition that rejects a deposed master's writes. None unless master.
         self.fence: Json | None = None
         self.lease_valid_until = LONG_AGO
@@ -171,19 +174,20 @@ class MasterElector:
     def _must_release_key(self) -> bool:
         """Whether this server must release the master key (the leader lock), if it holds it.
 
-        That is the case if it is no longer eligible, if clients cannot reach it, or if the license
-        prefers the primary server as master and the primary is ready to take over.
+        That is the case if it is no longer eligible, if clients cannot reach it, if it gives way,
+        or if the license prefers the primary as master and the primary is ready to take over.
         """
         cluster = self.cluster
         if not cluster.may_hold_master_key:
             return True
+        wants_handover = (
+            cluster.should_fail_back
+            or cluster.is_stepping_aside
+            or self.outdated_license.should_hand_over
+        )
         # Postpone the handover while etcd has lost data or is full. A full etcd cannot record an
         # election, so there would be no master to renew the held seats.
-        return (
-            (cluster.should_fail_back or cluster.is_stepping_aside)
-            and not cluster.is_etcd_missing_data
-            and not self.etcd_health.is_full
-        )
+        return wants_handover and not cluster.is_etcd_missing_data and not self.etcd_health.is_full
 
     @property
     def _would_cause_split_brain(self) -> bool:
@@ -244,10 +248,15 @@ class MasterElector:
         return was_last_master or now >= self._repair_needed_since + self.session.lease_ttl_s
 
     def _prefers_other_candidate(self) -> bool:
-        """Whether the other candidate gets a head start: it is primary, or this one is aside."""
+        """Whether the other candidate gets a head start.
+
+        It does if it is the primary, or if this server has stepped aside or gives way.
+        """
         cluster = self.cluster
         if self.session.holds_master_key:
             return False
+        if self.outdated_license.is_giving_way:
+            return True
         if cluster.local.stepped_aside_term:
             return cluster.other_candidate is not None
         primary_may_run = cluster.is_primary_ready or not cluster.is_bootstrapped

@@ -15,7 +15,7 @@ A server is ready when:
 - Both its own etcd member and the master's are voting, which is checked about once a second.
 - It can take over, unless it is the tertiary: its seat table is current, both standbys have the
   same SERVER lines, and etcd has space to record an election.
-- It is not waiting for a previous server, and has not just stepped aside.
+- It is not waiting for a previous server, has not just stepped aside, and does not give way.
 
 A master keeps serving even if its own etcd member is not voting.
 """

@@ -34,7 +34,8 @@ class PublishedServerInfo:
             compatibility, they cover only the license lines that release 0.3.0 served.
         served_digests: The same hashes over all served lines. Empty in releases up to 0.3.0.
         history: The ID of its usage history file.
-        is_ready: Whether it has loaded the current seat table, and has not stepped aside.
+        is_ready: Whether it has loaded the current seat table, and neither has stepped aside nor
+            gives way.
         has_vote: Whether its etcd member is voting, and it has probed its peers. A failback waits
             for this. Assumed for releases up to 0.5.0, which omit it.
         brings: The ``[term, write number]`` of its local copy's last write if etcd has lost that

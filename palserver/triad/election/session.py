@@ -9,10 +9,13 @@ takeover is safe.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import NamedTuple
 
 from palserver import clock
+from palserver.model.alerts import ServerHealth
 from palserver.model.timing import LONG_AGO, MASTER_LEASE_FRACTION, NEVER
 from palserver.triad.election.roster import ClusterState, PublishedServerInfo
 from palserver.triad.etcd.client import (
@@ -31,6 +34,9 @@ LIVE_PREFIX = "live/"
 
 SERVERS_PREFIX = LIVE_PREFIX + "servers/"
 """One `PublishedServerInfo` per running server, attached to its lease."""
+
+HEALTH_PREFIX = LIVE_PREFIX + "conditions/"
+"""One `ServerHealth` per running server, attached to its lease."""
 
 JOINED_PREFIX = LIVE_PREFIX + "joined/"
 """One permanent key for each server that has ever run in this triad."""
@@ -190,6 +196,14 @@ class EtcdSession:
         self.entries = entries
         self._last_read_token = token
         return cluster
+
+    def get_health(self, server: str) -> ServerHealth | None:
+        """Return a server's health as of the last read, or None if it is missing or unreadable."""
+        if entry := self.entries.get(HEALTH_PREFIX + server):
+            with suppress(ValueError, TypeError, KeyError):
+                report = json.loads(entry.value)
+                return ServerHealth(report["health"], list(map(str, report["warnings"])))
+        return None
 
     async def register(self, local: PublishedServerInfo) -> None:
         """Publish this server's record under its etcd lease, so that peers see it as running.

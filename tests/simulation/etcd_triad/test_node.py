@@ -391,3 +391,11 @@ def test_unrenewed_seat_and_relayed_plaintext_client_expire(triad):
     advance(triad, 4)
     assert not node.plaintext_clients.has_connections
     assert call_on(primary, node.seats_in_use, FEATURE) == 0
+
+
+def test_store_gives_way_when_license_of_node_is_outdated(triad):
+    secondary = triad.nodes[1]
+    secondary.install_license(secondary.license.replace("permanent", "31-dec-2022"))
+    secondary.run_admin_command("reread", force=True)
+    triad.world.advance(1)
+    assert get_status(secondary)["state"] == "starting"

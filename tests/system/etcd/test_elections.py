@@ -1,11 +1,14 @@
 """The election and failover rules of docs/explanation/high-availability.md."""
 
 import re
+import time
 
 import pytest
 
 from palclient import Client
 from tests.support.processes.children import wait_until
+from tests.support.processes.released_servers import install_version
+from tests.support.releases import for_live_triads, release_source
 
 
 def assert_no_quorum(node):
@@ -60,6 +63,35 @@ def test_expected_master_is_elected_as_servers_stop_and_start(triad, server_opti
     assert not re.search("OUT:|CONNECTED|Connected to", tertiary.output)
     for text in "Connected to", "CONNECTED, master is", 'OUT: "F"', "Lost conn", "Lost quorum":
         assert text in primary.output
+
+
+@pytest.mark.parametrize("secondary_release", for_live_triads(("9e40e7e4", None), oldest=0))
+def test_primary_that_missed_renewal_gives_way_until_it_rereads(triad, secondary_release):
+    """Its license expired long ago, so as master, it would end the lease."""
+    triad.write_license("PRIMARY_IS_MASTER")
+    primary, secondary, tertiary = triad.nodes
+    if secondary_release:
+        install_version(release_source(secondary_release), secondary)
+    assert triad.start() is primary
+    lease_id = triad.checkout().body["id"]
+    primary.stop()
+    assert triad.wait_until_serving() is secondary
+    term = secondary.status()["term"]
+    reread = tertiary.run_command("reread")
+    assert "Copy them to a stopped server before you start it." in " ".join(reread.stderr.split())
+
+    triad.write_license("PRIMARY_IS_MASTER", to=[primary], F="1-jan-2020 5")
+    primary.restart()
+    wait_until(lambda: "gives way" in primary.warnings(), "the primary gives way")
+    time.sleep(5)  # A failback would have happened by now.
+    assert primary.status()["state"] == "starting"
+    assert secondary.status()["term"] == term
+    assert triad.renews(lease_id)
+
+    triad.write_license("PRIMARY_IS_MASTER")
+    assert primary.run_command("reread").returncode == 0
+    wait_until(lambda: triad.wait_until_serving() is primary, "the primary takes over")
+    assert triad.renews(lease_id)
 
 
 def test_graceful_stop_hands_over_without_waiting_for_failover_time(triad):
