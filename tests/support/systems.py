@@ -12,6 +12,11 @@ IS_WINE = IS_WINDOWS and hasattr(ctypes.WinDLL("ntdll"), "wine_get_version")
 
 windows_only = pytest.mark.skipif(not IS_WINDOWS, reason="needs Windows: make test-windows")
 
+needs_elevation = pytest.mark.skipif(
+    IS_WINDOWS and not ctypes.WinDLL("shell32").IsUserAnAdmin(),
+    reason="needs elevation: use Run as administrator",
+)
+
 
 def needs_posix(feature):
     """Skip a test on Windows, which lacks this feature."""

@@ -30,7 +30,12 @@ from tests.support.fake_requests import (
     request_checkout,
     request_node,
 )
-from tests.support.processes.children import FAST_HEARTBEAT_S, SLOW_HEARTBEAT_S, wait_until
+from tests.support.processes.children import (
+    FAST_HEARTBEAT_S,
+    SLOW_HEARTBEAT_S,
+    bypass_launcher,
+    wait_until,
+)
 from tests.support.processes.windows_events import is_running, request_shutdown
 from tests.support.systems import needs_posix
 
@@ -543,7 +548,7 @@ def test_nodes_outlive_starting_thread_and_exit_on_close() -> None:
 
 def test_fakeserver_command_prints_servername_and_exits_on_signal() -> None:
     command = [sys.executable, "-m", "fakeserver", "--feature", "X=5"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen(**bypass_launcher(command), stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         section = process.stdout.readline()
         servername_line = process.stdout.readline()

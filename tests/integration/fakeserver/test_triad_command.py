@@ -18,7 +18,12 @@ from palclient.cli.triad import help_text, parse_command
 from tests.support import probing
 from tests.support.ports import free_ports
 from tests.support.probing import WAIT_TIMEOUT_S, wait_for
-from tests.support.processes.children import FAST_HEARTBEAT_S, SLOW_HEARTBEAT_S, PythonProcess
+from tests.support.processes.children import (
+    FAST_HEARTBEAT_S,
+    SLOW_HEARTBEAT_S,
+    PythonProcess,
+    bypass_launcher,
+)
 from tests.support.processes.scripts import quote_path
 from tests.support.processes.windows_events import request_shutdown
 from tests.support.systems import needs_posix
@@ -93,7 +98,11 @@ def start_palclient_triad(*arguments: str) -> subprocess.Popen[str]:
         *arguments,
     ]
     return subprocess.Popen(
-        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+        **bypass_launcher(command),
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
     )
 
 

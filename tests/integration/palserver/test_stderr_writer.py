@@ -9,7 +9,12 @@ import uuid
 import pytest
 
 from palserver.state_dir import stderr_writer
-from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment, wait_until
+from tests.support.processes.children import (
+    WAIT_TIMEOUT_S,
+    bypass_launcher,
+    clean_environment,
+    wait_until,
+)
 
 pytestmark = pytest.mark.real
 
@@ -19,8 +24,7 @@ def test_seats_are_granted_while_stderr_is_blocked(server):
     """A Windows console blocks while text is selected, and so does a terminal after Ctrl-S."""
     arguments = ["run", "--license", server.license_file, "--state-dir", server.state_dir]
     with subprocess.Popen(
-        [sys.executable, "-m", "palserver", *arguments],
-        env=clean_environment({}),
+        **bypass_launcher([sys.executable, "-m", "palserver", *arguments], clean_environment()),
         stderr=subprocess.PIPE,
     ) as process:
         try:

@@ -3,7 +3,6 @@
 import socket
 import struct
 import subprocess
-import venv
 
 import pytest
 
@@ -11,6 +10,7 @@ from fakeserver import FakeTriad
 from palclient import Client
 from tests.support.ports import free_ports
 from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment, wait_until
+from tests.support.processes.virtualenvs import create_virtualenv
 from tests.support.stubs.faulty_servers import LINGER_FORMAT
 from tests.support.systems import windows_only
 
@@ -72,8 +72,7 @@ def test_resumed_node_survives_connections_reset_while_paused(triad):
 @pytest.mark.usefixtures("child_tmpdir")
 def test_node_in_virtualenv_can_be_paused_and_exits_with_parent(tmp_path):
     """In a Windows virtual environment, python.exe only launches the real node process."""
-    venv.create(tmp_path / "env", system_site_packages=True)
-    command = [tmp_path / "env" / "Scripts" / "python.exe", "-c", PAUSE_PRIMARY_AND_EXIT_PROGRAM]
+    command = [create_virtualenv(tmp_path / "env"), "-c", PAUSE_PRIMARY_AND_EXIT_PROGRAM]
     has_failed_over, port = subprocess.check_output(
         command, env=clean_environment(), text=True
     ).split()

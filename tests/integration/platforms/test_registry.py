@@ -12,10 +12,10 @@ from palclient.cli import main
 from palclient.diagnosis.doctor import doctor
 from tests.support.processes.children import WAIT_TIMEOUT_S
 from tests.support.releases import home_environment
-from tests.support.systems import windows_only
+from tests.support.systems import needs_elevation, windows_only
 from tools import pyz
 
-pytestmark = [pytest.mark.real, windows_only]
+pytestmark = [pytest.mark.real, windows_only, needs_elevation]
 
 if sys.platform == "win32":
     import winreg

@@ -2,11 +2,9 @@
 
 import os
 import shutil
-import site
 import socket
 import subprocess
 import sys
-import venv
 from pathlib import Path
 
 import pytest
@@ -14,8 +12,8 @@ import pytest
 import palclient
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.processes.servers import HOST, ServerProcess, new_checkout_id
-from tests.support.releases import ROOT
-from tests.support.systems import windows_only
+from tests.support.processes.virtualenvs import create_virtualenv
+from tests.support.systems import IS_WINE, needs_elevation, windows_only
 
 pytestmark = [pytest.mark.real, windows_only]
 
@@ -29,11 +27,7 @@ if sys.platform == "win32":
 @pytest.fixture(scope="module")
 def python(tmp_path_factory):
     """Return a virtualenv's Python that imports this repository. Services inherit no PYTHONPATH."""
-    directory = tmp_path_factory.mktemp("a venv")
-    venv.create(directory)
-    lines = [ROOT, *(f"import site; site.addsitedir({path!r})" for path in site.getsitepackages())]
-    (directory / "Lib/site-packages/sources.pth").write_text("\n".join(map(str, lines)))
-    return directory / "Scripts/python.exe"
+    return create_virtualenv(tmp_path_factory.mktemp("a venv"))
 
 
 class WindowsServiceServer(ServerProcess):
@@ -80,6 +74,7 @@ def service(tmp_path, python):
         service.run_service_command("--uninstall")
 
 
+@needs_elevation
 def test_seats_survive_service_restart_reinstall_and_uninstall(service):
     exit_code, output = service.install()
     assert exit_code == 0, output
@@ -98,8 +93,10 @@ def test_seats_survive_service_restart_reinstall_and_uninstall(service):
         assert service.renews(checkout_id) is True
         assert service.renews(lease.id) is True
 
-    # Reinstall it with different flags.
-    assert service.install("--ttl", "77", "--user", "LocalService")[0] == 0
+    # Reinstall it with different flags. On real Windows, LocalService cannot read the user's
+    # profile, which holds the test's files.
+    account = "LocalService" if IS_WINE else "LocalSystem"
+    assert service.install("--ttl", "77", "--user", account)[0] == 0
     assert service.renews(checkout_id)
     assert "ttl 77 s" in (service.state_dir / "debug.log").read_text("utf-8")
     assert service.run_command("reread").returncode == 0
@@ -112,6 +109,7 @@ def test_seats_survive_service_restart_reinstall_and_uninstall(service):
     assert service.start().renews(checkout_id)
 
 
+@needs_elevation
 def test_state_directory_defaults_to_program_data(service):
     """It must not be in the profile of the user who installs the service."""
     directory = Path(os.environ["PROGRAMDATA"], "palserver", service.vendor)
@@ -127,6 +125,7 @@ def test_state_directory_defaults_to_program_data(service):
         shutil.rmtree(directory)
 
 
+@needs_elevation
 def test_install_reports_start_failure_when_port_is_in_use(service):
     with socket.create_server((HOST, service.port)):
         exit_code, output = service.install()
@@ -145,6 +144,7 @@ def test_invalid_flags_do_not_install_service(service):
     assert "no service" in service.run_service_command("--uninstall")[1]
 
 
+@needs_elevation
 def test_unrelated_service_with_same_name_is_not_replaced_or_removed(service):
     subprocess.run(["sc", "create", service.vendor, "binPath=", r"C:\mail.exe"], check=True)
     try:

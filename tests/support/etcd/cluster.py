@@ -15,7 +15,7 @@ from itertools import count, islice
 import httpx
 
 from palserver.triad.etcd.member_config import ELECTION_TIMEOUT_MS
-from tests.support.processes.children import ROOT, clean_environment, wait_until
+from tests.support.processes.children import ROOT, bypass_launcher, clean_environment, wait_until
 
 HOST = "127.0.0.1"
 ETCD_SEARCH_PATH = os.pathsep.join(
@@ -79,11 +79,11 @@ class RestartableProcess:
     def restart(self):
         """Kill the process if it is running, and start it without waiting until it is ready."""
         self.kill()
+        command = [*DIE_WITH_PARENT, *map(str, self.command)]
         with open(self.directory / "output.txt", "ab") as output_file:
             self.process = subprocess.Popen(
-                [*DIE_WITH_PARENT, *map(str, self.command)],
+                **bypass_launcher(command, clean_environment(self.environment)),
                 cwd=self.directory,
-                env=clean_environment(self.environment),
                 stdin=subprocess.DEVNULL,
                 stdout=output_file,
                 stderr=output_file,

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Self
+from typing import Any, Self
 
 ROOT = Path(__file__).resolve().parents[3]
 WAIT_TIMEOUT_S = 45.0
@@ -65,6 +65,20 @@ def clean_environment(overrides: Mapping[str, str] | None = None) -> dict[str, s
     return inherited | {"PYTHONPATH": python_path, "PYTHONUNBUFFERED": "1"} | dict(overrides or {})
 
 
+def bypass_launcher(
+    command: Sequence[str | Path], environment: Mapping[str, str] = os.environ
+) -> dict[str, Any]:
+    """Return ``Popen``'s ``args`` and ``env`` for a Python child that the test signals or kills.
+
+    In a Windows virtual environment, python.exe is a launcher. It has its own process ID, ignores
+    console events, and is dead before the interpreter when it is killed.
+    """
+    if sys.platform == "win32" and command[0] == sys.executable != sys._base_executable:
+        command = [sys._base_executable, *command[1:]]
+        environment = {**environment, "__PYVENV_LAUNCHER__": sys.executable}
+    return {"args": command, "env": environment}
+
+
 def hold_until_lost(servername: str) -> None:
     """Check out a seat and block until the lease is lost. Used as a process pool task."""
     from palclient import checkout
@@ -110,8 +124,7 @@ class PythonProcess:
             *arguments,
         ]
         self.process = subprocess.Popen(
-            command,
-            env=clean_environment(environment),
+            **bypass_launcher(command, clean_environment(environment)),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,

@@ -14,7 +14,12 @@ from dataclasses import dataclass
 from fakeserver.http.ports import CAN_RESERVE, ReservedPort
 from tests.support.ports import free_ports
 from tests.support.processes import forkserver
-from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment, wait_until
+from tests.support.processes.children import (
+    WAIT_TIMEOUT_S,
+    bypass_launcher,
+    clean_environment,
+    wait_until,
+)
 
 HOST = "127.0.0.1"
 DAY_S = 86_400
@@ -206,10 +211,10 @@ class ServerProcess(ProtocolClient):
             else []
         )
         arguments = ["run", *path_flags, *flags]
+        command = [*command_prefix, sys.executable, *map(str, program + arguments)]
         self.log = ""
         self.process = forkserver.ForkedProcess(
-            [*command_prefix, sys.executable, *map(str, program + arguments)],
-            env=clean_environment({"PYTHONUTF8": "1"}),
+            **bypass_launcher(command, clean_environment({"PYTHONUTF8": "1"})),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL if discard_log else subprocess.PIPE,

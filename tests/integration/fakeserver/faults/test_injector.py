@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import time
 import uuid
+from contextlib import nullcontext, suppress
 
 import pytest
 
@@ -17,6 +18,7 @@ from tests.integration.fakeserver.faults.node_requests import (
     responds_to_status,
 )
 from tests.support.probing import WAIT_TIMEOUT_S, request_node
+from tests.support.systems import IS_WINDOWS
 
 pytestmark = pytest.mark.real
 
@@ -43,7 +45,11 @@ def test_clients_only_fault_does_not_affect_open_peer_connection(
 
         assert exchange(peer, peer_request)[:12] == peer_response[:12] == b"HTTP/1.1 403"
         # The fault garbles, truncates or trickles the response, so two reads return less of it.
-        assert len(exchange(client, STATUS_REQUEST)) < len(client_response)
+        # If it resets the connection, Windows discards the unread part.
+        with (
+            suppress(ConnectionResetError) if IS_WINDOWS and fault_name == "cut" else nullcontext()
+        ):
+            assert len(exchange(client, STATUS_REQUEST)) < len(client_response)
 
 
 def test_fault_on_frozen_or_killed_node_applies_once_it_runs_again(triad: FakeTriad) -> None:

@@ -11,7 +11,7 @@ from tests.integration.fakeserver.faults.node_requests import (
     read_until_closed,
     responds_to_status,
 )
-from tests.support.systems import skip_on_wine
+from tests.support.systems import IS_WINDOWS, skip_on_wine
 
 pytestmark = pytest.mark.real
 
@@ -29,7 +29,8 @@ def test_limit_data_resets_connection_after_partial_response(
             read_until_closed(client, chunks)
 
     received = b"".join(chunks)
-    assert received.startswith(b"HTTP/1.1 ")
+    # Windows discards unread data when a reset arrives.
+    assert received.startswith(b"HTTP/1.1 ") or (IS_WINDOWS and not received)
     assert after_bytes is None or len(received) <= after_bytes
     assert b'"software"' not in received  # A field near the end of the full response.
 

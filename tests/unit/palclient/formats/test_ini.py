@@ -279,8 +279,11 @@ def test_read_ini_accepts_str_and_path(tmp_path: Path) -> None:
 
 def test_unreadable_file_raises_ini_error_with_path_and_cause(tmp_path: Path) -> None:
     (tmp_path / "folder.ini").mkdir()
-    (tmp_path / "loop.ini").symlink_to(tmp_path / "loop.ini")
-    for name in ("missing.ini", "folder.ini", "loop.ini", "nul\0.ini"):
+    names = ["missing.ini", "folder.ini", "nul\0.ini"]
+    if sys.platform != "win32":  # where a symbolic link needs a privilege
+        (tmp_path / "loop.ini").symlink_to(tmp_path / "loop.ini")
+        names.append("loop.ini")
+    for name in names:
         path = str(tmp_path / name)
         with pytest.raises(IniError, match="cannot be read") as exc_info:
             read_ini(path)

@@ -24,7 +24,7 @@ from tests.support.simulated.configured_server import (
     write_settings,
 )
 from tests.support.simulated.server import SimulatedServer
-from tests.support.systems import needs_linux, skip_on_wine
+from tests.support.systems import needs_linux, needs_posix
 
 
 @pytest.fixture(autouse=True)
@@ -145,7 +145,7 @@ def test_startup_logs_setting_that_is_overridden_by_flag(server):
     [
         "license.dat",
         "license.dat/a/b",
-        pytest.param("x" * 300, marks=skip_on_wine("it reports an overlong name as missing")),
+        pytest.param("x" * 300, marks=needs_posix("ENAMETOOLONG")),
         pytest.param("/proc/a", marks=needs_linux("it")),
     ],
     ids=["file", "in a file", "long", "proc"],
