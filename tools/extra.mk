@@ -175,6 +175,7 @@ bundle:
 test-bundle: $(READY) bundle host-tools
 	TEST_BUNDLE=1 $(BIN)/python -m pytest tests/system/packaging/bundle/test_bundle.py
 
+test-bundle-windows: export WINE_BASE_PYTHON = 1
 test-bundle-windows:
 	@PYTHON="$(PYTHON)" tools/wine.sh setup
 	tools/wine.sh python -m tools.bundle
@@ -296,6 +297,7 @@ test-pythons:
 
 # Uses a separate Wine installation, because the test changes its display and restarts it.
 # PICTURES=DIRECTORY saves a screenshot of each dialog state.
+test-dialogs-windows: export WINE_BASE_PYTHON = 1
 test-dialogs-windows: export WINE_HOME = $(CURDIR)/$(VENV)-wine-dialogs
 test-dialogs-windows: desktop-tools
 	@PYTHON="$(PYTHON)" tools/wine.sh setup qt
@@ -304,6 +306,7 @@ test-dialogs-windows: desktop-tools
 INSTALLER_TOOLS := wixl msitools nsis
 
 # Uses a separate Wine installation, because the test installs software in it.
+test-installers: export WINE_BASE_PYTHON = 1
 test-installers: export WINE_HOME = $(CURDIR)/$(VENV)-wine-installers
 test-installers: $(READY)
 	@type wixl msibuild makensis >/dev/null 2>&1 || \

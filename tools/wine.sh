@@ -6,6 +6,8 @@
 #   tools/wine.sh python -m pytest ...  run a Windows program on the sources of this checkout
 #
 # WINE_HOME is the installation directory, which several checkouts can share.
+# Programs run in a virtual environment, as a developer's do, so python.exe is only a launcher.
+# WINE_BASE_PYTHON=1 sets up and uses the interpreter's own environment instead.
 set -euo pipefail
 
 # Debian's Wine has no preloader, so a randomly placed heap can take an address that Wine needs.
@@ -17,7 +19,7 @@ fi
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 home=${WINE_HOME:-$root/.venv-wine}
 python=$home/prefix/drive_c/Python
-packages=$python/Lib/site-packages
+venv=$home/prefix/drive_c/venv
 
 export WINEPREFIX=$home/prefix WINEARCH=win64 WINEDEBUG=${WINEDEBUG:--all}
 export WINEPATH='C:\Python;C:\Python\Scripts;C:\Python\Library\bin'
@@ -25,6 +27,15 @@ export WINEPATH='C:\Python;C:\Python\Scripts;C:\Python\Library\bin'
 export WINEDLLOVERRIDES='mscoree=;mshtml=;winedbg.exe=;winemenubuilder.exe=;ucrtbase=n,b'
 WINEDLLOVERRIDES+=';mountmgr.sys=' # every stat() would query it, slowing imports by a third
 export LC_ALL=C.UTF-8 # Wine decodes file names with it
+
+if [[ -n ${WINE_BASE_PYTHON:-} ]]; then
+    packages=$python/Lib/site-packages
+    installed=$home/installed
+else
+    packages=$venv/Lib/site-packages
+    installed=$venv/installed
+    WINEPATH='C:\venv\Scripts;'$WINEPATH
+fi
 
 # Start Wine's background processes now, or they would hold the first program's pipes open.
 boot() {
@@ -34,7 +45,7 @@ boot() {
 
 # Likewise for Wine's desktop process, which starts on demand and runs while a program uses it.
 keep_desktop() {
-    coproc wine python -I -S -c \
+    coproc wine 'C:\Python\python.exe' -I -S -c \
         'import ctypes; print(ctypes.windll.user32.GetDesktopWindow(), flush=True); input()' 2>&1
     read -r -t 120 -u "${COPROC[0]}" || fail 'Python does not start under Wine.'
 }
@@ -87,13 +98,14 @@ install_python() {
 }
 
 install_packages() {
-    rm -rf "$packages" "$home/installed"
+    rm -rf "$packages" "$installed"
+    [[ -n ${WINE_BASE_PYTHON:-} ]] || (run 'C:\Python\python.exe' -m venv --without-pip 'C:\venv')
     "${PYTHON:-python3}" -m pip install --no-input --disable-pip-version-check -qq --no-compile \
         --platform win_amd64 --python-version 3.11 --only-binary :all: --no-deps \
         --target "$packages" --require-hashes -r "$root/requirements/wine.txt"
     (cd "$root" && run python -m pip --isolated install -qq --no-index --no-deps \
         --no-build-isolation --editable .)
-    requirements_checksum >"$home/installed"
+    requirements_checksum >"$installed"
 }
 
 install_qt() {
@@ -124,11 +136,11 @@ requirements_checksum() {
 if [[ ${1:?Expected setup, screen, or a program to run} == setup ]]; then
     command -v wine >/dev/null || install_wine
     [[ -e $home/created ]] || install_python
-    requirements_checksum | cmp --silent - "$home/installed" || install_packages
+    requirements_checksum | cmp --silent - "$installed" || install_packages
     [[ ${2:-} != qt || -e $packages/PySide6 ]] || install_qt
 elif [[ $1 == screen ]]; then
     set_screen
 else
-    [[ -e $home/installed ]] || fail "Run this first: $0 setup"
+    [[ -e $installed ]] || fail "Run this first: $0 setup"
     run "$@"
 fi
