@@ -20,6 +20,7 @@ from palclient import Client, ConfigError, Diagnosis, Verdict, cli, doctor
 from palclient.core.servername_check import compare_links
 from palclient.diagnosis.checks import CHECKS, SLOW_RESPONSE_S, run_checks
 from palclient.values import replace
+from tests.support.ports import skip_if_default_port_is_taken
 from tests.support.processes.children import (
     FAST_HEARTBEAT_S,
     SLOW_HEARTBEAT_S,
@@ -285,10 +286,11 @@ def test_doctor_queries_cause_of_lost_quorum_over_tls(tmp_path: Path, monkeypatc
 
 
 def test_unreachable_server_without_port_reports_default_port_range() -> None:
-    diagnosis = doctor(servers="@127.0.0.4", timeout=TIMEOUT_S)
+    skip_if_default_port_is_taken("127.0.0.5")
+    diagnosis = doctor(servers="@127.0.0.5", timeout=TIMEOUT_S)
     # PAL-D04 is the port check.
     assert first_failure(diagnosis)[0] == "PAL-D04"
-    assert "127.0.0.4, each port from 27000 to 27009: " in str(diagnosis)
+    assert "127.0.0.5, each port from 27000 to 27009: " in str(diagnosis)
 
 
 def test_lm_license_file_warns_only_if_it_names_other_servers(

@@ -31,7 +31,7 @@ from palclient.events import Event
 from palclient.models import Probe, Role
 from palclient.runtime.blocking_runner import run
 from palclient.transport.default import DefaultTransport
-from tests.support.ports import closed_port
+from tests.support.ports import closed_port, skip_if_default_port_is_taken
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.stubs import faulty_servers, scripted_nodes
 from tests.support.stubs.faulty_servers import Behavior, StubServer
@@ -732,23 +732,15 @@ def test_ipv6_address_is_bracketed_in_host_header_and_errors(
             check_and_group_probes(caught.value, f"{port}@[::1]")
 
 
-def bind_server_or_skip(host: str, port: int, behavior: Behavior) -> StubServer:
-    """Create a stub server on this address, or skip the test if it is unavailable."""
-    try:
-        return StubServer(behavior, host=host, port=port)
-    except OSError as error:
-        pytest.skip(f"{port}@{host} is unavailable: {error}")
-
-
 @needs_loopback_range
 @pytest.mark.parametrize("port", [27000, 27004, 27009])
 def test_server_without_port_is_found_on_default_ports(
     port: int,
 ) -> None:
     """The SERVERNAME ``@host`` stands for the ports 27000 to 27009."""
+    skip_if_default_port_is_taken("127.0.0.4")
     with (
-        # The license file tests use these ports on the first three addresses.
-        bind_server_or_skip("127.0.0.4", port, ScriptedNode(role="primary")) as server,
+        StubServer(ScriptedNode(role="primary"), host="127.0.0.4", port=port) as server,
         Client("@127.0.0.4") as client,
     ):
         for _ in range(3):

@@ -21,7 +21,7 @@ from palclient.licenses.file.signing import new_key
 from palclient.licenses.file.text_signing import sign_license
 from tests.support.fake_requests import CHECKOUT_BODY, request_node
 from tests.support.fips import refuse_ed25519
-from tests.support.ports import free_ports
+from tests.support.ports import free_ports, skip_if_default_port_is_taken
 from tests.support.processes.children import (
     FAST_HEARTBEAT_S,
     SLOW_HEARTBEAT_S,
@@ -69,6 +69,19 @@ def write_license(directory: Path, text: str, name: str = "license.dat") -> Path
     """Write a license file, and return its path."""
     (directory / name).write_text(text, encoding="utf-8")
     return directory / name
+
+
+def with_free_primary_port(text: str) -> str:
+    """Change the first SERVER line's port, since a real server may be using 27000."""
+    return text.replace("27000 ", f"{free_ports(1)[0]} ", 1)
+
+
+@pytest.fixture
+def license_without_ports(tmp_path: Path) -> Path:
+    """A license whose servers, and their clients, must search the default ports."""
+    skip_if_default_port_is_taken(*(host for host, _ in LOOPBACK_SERVERS))
+    lines = "".join(f"SERVER {host} {hostid}\n" for host, hostid in LOOPBACK_SERVERS)
+    return write_license(tmp_path, f"{lines}VENDOR palisade\nFEATURE X palisade 1.0 permanent 1\n")
 
 
 def checkout_code(node: FakeNode, user: str, *, feature: str = "X", version: str = "0") -> int:
@@ -227,7 +240,7 @@ def test_node_with_invalid_license_exits_with_file_line_and_reason(
     old: str, new: str, message: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert old in LICENSE
-    text = LICENSE.replace(old, new, 1).replace("27000 ", f"{free_ports(1)[0]} ", 1)
+    text = with_free_primary_port(LICENSE.replace(old, new, 1))
     file = write_license(tmp_path, text)
     # The primary listens on 127.0.0.1, which is the only loopback address of macOS.
     arguments = ["--license", str(file), "--node", "primary", "--state-dir", str(tmp_path / "a")]
@@ -240,14 +253,14 @@ def test_node_with_signed_license_exits_with_reason_in_fips_mode(tmp_path, monke
     file = write_license(tmp_path, LICENSE)
     refuse_ed25519(monkeypatch)
     with pytest.raises(FakeTriadError, match="FIPS mode") as raised:
-        FakeTriad(license_file=file, in_process=True).__enter__()
+        FakeTriad(license_file=file, in_process=True, ports=(0, 0, 0)).__enter__()
     assert "bug" not in str(raised.value)
 
 
 def test_unlicensed_host_id_prevents_start_of_node_and_triad(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    file = write_license(tmp_path, LICENSE)
+    file = write_license(tmp_path, with_free_primary_port(LICENSE))
     arguments = ["--license", str(file), "--node", "primary", "--hostid", "0A0027000009"]
     assert main([*arguments, "--state-dir", str(tmp_path / "state")]) == 2
 
@@ -421,10 +434,8 @@ def test_log_and_status_report_files_that_differ_between_nodes(
 
 
 @needs_three_addresses
-def test_server_line_without_port_uses_default_port_range(tmp_path: Path) -> None:
-    lines = "".join(f"SERVER {host} {hostid}\n" for host, hostid in LOOPBACK_SERVERS)
-    file = write_license(tmp_path, f"{lines}VENDOR palisade\nFEATURE X palisade 1.0 permanent 1\n")
-    with FakeTriad(license_file=file, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
+def test_server_line_without_port_uses_default_port_range(license_without_ports: Path) -> None:
+    with FakeTriad(license_file=license_without_ports, heartbeat_s=SLOW_HEARTBEAT_S) as triad:
         triad.wait_until_serving(15.0)
         assert all(27000 <= node.port <= 27009 for node in triad.nodes)
         with Client(servers="@127.0.0.1,@127.0.0.2,@127.0.0.3") as client, client.checkout("X"):
@@ -452,10 +463,10 @@ def test_written_license_starts_triad_with_same_servername(tmp_path: Path) -> No
 
 @needs_three_addresses
 @pytest.mark.slow
-def test_standalone_nodes_find_each_other_on_default_ports(tmp_path: Path) -> None:
+def test_standalone_nodes_find_each_other_on_default_ports(
+    license_without_ports: Path, tmp_path: Path
+) -> None:
     """Neither the license nor the client names a port, so all must search the default range."""
-    lines = "".join(f"SERVER {host} {hostid}\n" for host, hostid in LOOPBACK_SERVERS)
-    file = write_license(tmp_path, f"{lines}VENDOR palisade\nFEATURE X palisade 1.0 permanent 1\n")
     with ExitStack() as stack:
         for role in ("primary", "secondary", "tertiary"):
             command = [
@@ -463,7 +474,7 @@ def test_standalone_nodes_find_each_other_on_default_ports(tmp_path: Path) -> No
                 "-m",
                 "fakeserver",
                 "--license",
-                str(file),
+                str(license_without_ports),
                 "--node",
                 role,
                 "--state-dir",
