@@ -567,14 +567,16 @@ def test_lost_lease_is_logged_as_warning_and_routine_events_as_info(
 ) -> None:
     with (
         caplog.at_level(logging.INFO, logger="palclient"),
-        run_stub_master(ttl_s=b"0.3") as (stub_master, servername),
+        run_stub_master() as (_, servername),
         Client(servername) as client,
     ):
         lease = client.checkout("X", reacquire="never")
-        stub_master.fault = faulty_servers.StubConnection.wait_for_disconnect
+        # With a short TTL instead, a stalled process would skip the overdue state.
+        expires_at = lease._record.valid_until
+        lease._session.leases.update_states(expires_at - 1)
+        lease._session.leases.update_states(expires_at)
         assert lease.wait_lost(WAIT_TIMEOUT_S)
         wait_until(lambda: "was lost" in caplog.text, "the loss is logged")
-        stub_master.fault = None
         lease.checkin()
 
     levels = [

@@ -91,6 +91,16 @@ async def never_respond(
     await reader.read()
 
 
+async def exceed_timeout(
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, body: bytes
+) -> None:
+    """Advance the clock of a `ManualClockLoop` by the short timeout, and never respond."""
+    loop = asyncio.get_running_loop()
+    assert isinstance(loop, ManualClockLoop)
+    loop.now_s += SHORT_TIMEOUT_S
+    await never_respond(reader, writer, body)
+
+
 def respond_with(data: bytes) -> RequestHandler:
     """Return a request handler that sends these raw bytes."""
 
@@ -294,7 +304,7 @@ def test_message_is_dropped_after_one_failed_retry() -> None:
 
 def test_unresponsive_peer_times_out_and_full_queue_drops_oldest() -> None:
     """Message 1 times out. Meanwhile, message 3 replaces message 2 in the queue."""
-    peer = ScriptedPeer(never_respond)
+    peer = ScriptedPeer(exceed_timeout)
 
     async def main() -> None:
         async with open_link(peer, max_queued=1, timeout_s=SHORT_TIMEOUT_S) as link:
@@ -303,7 +313,7 @@ def test_unresponsive_peer_times_out_and_full_queue_drops_oldest() -> None:
             assert link.client.queue_size == 1
             assert await link.next_response() == b"3"
 
-    asyncio.run(main())
+    run_on_loop(ManualClockLoop, main())
 
     # Each request is (connection number, body).
     assert peer.requests == [(1, b"1"), (2, b"3")]
@@ -311,7 +321,7 @@ def test_unresponsive_peer_times_out_and_full_queue_drops_oldest() -> None:
 
 def test_timed_out_message_on_reused_connection_is_not_retried() -> None:
     """One timeout covers all attempts. The next message uses a new connection."""
-    peer = ScriptedPeer(echo, never_respond)
+    peer = ScriptedPeer(echo, exceed_timeout)
 
     async def main() -> None:
         async with open_link(peer, timeout_s=SHORT_TIMEOUT_S) as link:
@@ -323,7 +333,7 @@ def test_timed_out_message_on_reused_connection_is_not_retried() -> None:
 
             assert await link.next_response() == b"3"
 
-    asyncio.run(main())
+    run_on_loop(ManualClockLoop, main())
 
     # Each request is (connection number, body).
     assert peer.requests == [(1, b"1"), (1, b"2"), (2, b"3")]

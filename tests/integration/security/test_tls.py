@@ -24,6 +24,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from palclient import AsyncClient, Client, ConfigError, NoServerReachable, find_servername
 from palclient.cli import main
 from palclient.transport.tls import TlsHandshake
+from tests.support.probing import wait_for
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.scripted_nodes import StubMaster
@@ -329,14 +330,26 @@ def test_checkout_skips_node_with_mismatched_tls_mode(
 
 
 def test_stalled_handshake_times_out(ca_file: Path) -> None:
-    with (
-        faulty_servers.StubServer(faulty_servers.never_responds) as server,
-        Client(f"{server.port}@127.0.0.1", tls=str(ca_file)) as client,
-        pytest.raises(NoServerReachable) as caught,
-    ):
-        client.checkout("X", timeout=0.2)
-    assert {probe.outcome for probe in caught.value.probes} == {"timed out"}
-    assert "did not complete the TLS handshake" in caught.value.probes[0].detail
+    def time_out_in_handshake() -> NoServerReachable | None:
+        """Return the error, or None if a busy machine used up the timeout before the handshake."""
+        has_started = threading.Event()
+
+        def stall_handshake(connection: faulty_servers.StubConnection) -> None:
+            if connection.sock.recv(1):
+                has_started.set()
+                connection.wait_for_disconnect()
+
+        with (
+            faulty_servers.StubServer(stall_handshake) as server,
+            Client(f"{server.port}@127.0.0.1", tls=str(ca_file)) as client,
+            pytest.raises(NoServerReachable) as caught,
+        ):
+            client.checkout("X", timeout=0.2)
+        return caught.value if has_started.is_set() else None
+
+    error = wait_for(time_out_in_handshake, "the handshake starts in time")
+    assert {probe.outcome for probe in error.probes} == {"timed out"}
+    assert "did not complete the TLS handshake" in error.probes[0].detail
 
 
 def test_missing_or_empty_ca_file_is_named_in_error(tmp_path: Path) -> None:

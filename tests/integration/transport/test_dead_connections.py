@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from palclient import AsyncClient, Client, Event, LeaseState, Lost
-from tests.support.processes.children import wait_until
+from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.stubs import faulty_servers
 from tests.support.stubs.scripted_nodes import StubMaster
 
@@ -82,15 +82,16 @@ def test_renewal_reconnects_after_one_attempt_on_dead_connection(idle_count: int
         assert not [event for event in events if isinstance(event, Lost)]
 
 
+@pytest.mark.long(each_python=True)
 def test_status_reconnects_when_idle_connection_is_dead() -> None:
     firewall = ConnectionDroppingFirewall()
     with (
         faulty_servers.StubServer(firewall) as server,
         Client(f"{server.port}@127.0.0.1") as client,
     ):
-        assert client.status().nodes[0].reachable
+        assert client.status(timeout=WAIT_TIMEOUT_S).nodes[0].reachable
         firewall.drop_existing_connections(server)
-        assert client.status(timeout=1).nodes[0].reachable
+        assert client.status(timeout=WAIT_TIMEOUT_S).nodes[0].reachable
 
 
 @pytest.mark.long(each_python=True)

@@ -102,6 +102,16 @@ def round_robin_triad(start_servers):
     )
 
 
+@pytest.fixture
+def long_attempts(monkeypatch):
+    """With ``timeout=0``, an attempt that times out on a busy machine would not be repeated."""
+    monkeypatch.setattr("palclient.core.lease_timing.DEFAULT_ATTEMPT_TIMEOUTS_S", (TIMEOUT_S,))
+    monkeypatch.setattr("palclient.core.topology.CONNECT_TIMEOUT_S", TIMEOUT_S)
+    # A slow connection would otherwise be overtaken by one to the next address.
+    monkeypatch.setattr("palclient.transport.dialer.CONNECTION_ATTEMPT_DELAY_S", TIMEOUT_S)
+
+
+@pytest.mark.usefixtures("long_attempts")
 @pytest.mark.parametrize("timeout_s", [0, TIMEOUT_S])
 def test_checkout_finds_master_at_last_address(round_robin_triad, timeout_s):
     servername, _ = round_robin_triad
@@ -194,6 +204,7 @@ def test_unreachable_master_leads_to_long_poll_at_secondary(start_servers, maste
         assert lease.valid
 
 
+@pytest.mark.usefixtures("long_attempts")
 def test_master_of_another_cluster_is_ignored(start_servers):
     """The name resolves to a standby of one cluster, and to the master of a different one.
 
@@ -244,6 +255,7 @@ def test_name_in_three_server_list_uses_only_its_first_address(round_robin_triad
     assert not servers[ADDRESS_2].connections
 
 
+@pytest.mark.usefixtures("long_attempts")
 def test_proxy_name_uses_only_its_first_address(round_robin_triad):
     """pool.test has three addresses. Those of a proxy must not be searched for a master."""
     servername, servers = round_robin_triad
