@@ -1,18 +1,12 @@
 """Free ports for servers that need their port in advance, and ports that refuse connections."""
 
-import errno
 import os
 import random
 import socket
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from itertools import cycle, islice, product
-
-import pytest
-
-from palclient.models import DEFAULT_PORTS
-from palclient.platforms.addresses import would_shadow_listener
+from itertools import cycle, islice
 
 # Below the ephemeral range, where any outgoing connection could take a port before it is used.
 NON_EPHEMERAL_PORTS = range(10_000, 27_000)
@@ -52,24 +46,6 @@ def free_ports(count):
         if len(ports) == count:
             return ports
     raise AssertionError("no port is free")
-
-
-def skip_if_default_port_is_taken(*hosts):
-    """Skip a test that searches these hosts' default ports, where it would find a real server.
-
-    Each test module must use its own loopback addresses, because modules run in parallel.
-    """
-    for host, port in product(hosts, DEFAULT_PORTS):
-        if _is_port_taken(host, port):
-            pytest.skip(f"another program listens on {port}@{host}")
-
-
-def _is_port_taken(host, port):
-    try:
-        socket.create_server((host, port)).close()
-    except OSError as error:
-        return error.errno != errno.EADDRNOTAVAIL
-    return would_shadow_listener(host, port)
 
 
 @contextmanager

@@ -20,7 +20,7 @@ from palclient import Client, ConfigError, Diagnosis, Verdict, cli, doctor
 from palclient.core.servername_check import compare_links
 from palclient.diagnosis.checks import CHECKS, SLOW_RESPONSE_S, run_checks
 from palclient.values import replace
-from tests.support.ports import skip_if_default_port_is_taken
+from tests.support.default_ports import skip_if_default_port_is_taken
 from tests.support.processes.children import (
     FAST_HEARTBEAT_S,
     SLOW_HEARTBEAT_S,

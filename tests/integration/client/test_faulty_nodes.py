@@ -31,7 +31,8 @@ from palclient.events import Event
 from palclient.models import Probe, Role
 from palclient.runtime.blocking_runner import run
 from palclient.transport.default import DefaultTransport
-from tests.support.ports import closed_port, skip_if_default_port_is_taken
+from tests.support.default_ports import skip_if_default_port_is_taken
+from tests.support.ports import closed_port
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.stubs import faulty_servers, scripted_nodes
 from tests.support.stubs.faulty_servers import Behavior, StubServer

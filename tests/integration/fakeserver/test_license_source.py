@@ -19,9 +19,10 @@ from palclient.core.servername_check import compare_configuration
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import new_key
 from palclient.licenses.file.text_signing import sign_license
+from tests.support.default_ports import skip_if_default_port_is_taken
 from tests.support.fake_requests import CHECKOUT_BODY, request_node
 from tests.support.fips import refuse_ed25519
-from tests.support.ports import free_ports, skip_if_default_port_is_taken
+from tests.support.ports import free_ports
 from tests.support.processes.children import (
     FAST_HEARTBEAT_S,
     SLOW_HEARTBEAT_S,
