@@ -5,7 +5,7 @@ The rule reads the health that the servers publish, which the other simulations 
 
 from contextlib import ExitStack
 from datetime import UTC, datetime
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -127,7 +127,7 @@ def test_returning_primary_with_expired_license_gives_way_until_it_has_renewal(t
 def test_primary_whose_clock_is_years_behind_judges_by_majority(triad):
     triad.primary.skew_s = -22 * 365 * 86_400
     restart_primary(triad, license_text(triad, EXPIRED))
-    assert "primary" not in triad.new_masters
+    assert triad.new_masters == []
     assert triad.states() == PRIMARY_GIVES_WAY
 
 
@@ -201,6 +201,15 @@ def test_blocked_master_does_not_step_aside_for_server_that_gives_way(triad):
     triad.block(triad.secondary, client)
     assert not triad.checkout(client)
     assert triad.new_masters == []
+
+
+def test_server_that_gives_way_does_not_poll_after_each_checkout(triad):
+    restart_primary(triad, license_text(triad, EXPIRED))
+    client = add_holder(triad)
+    with patch.object(triad.primary.node.store, "request_poll") as request_poll:
+        assert triad.checkout(client)
+        triad.advance(1)
+    request_poll.assert_not_called()
 
 
 # --- no loop of elections ---
@@ -287,25 +296,39 @@ def test_primary_takes_over_if_both_licenses_differ_and_have_expired(triad):
     assert not gives_way(triad.primary)
 
 
-@pytest.mark.parametrize("has_later_renewal", [False, True])
-def test_master_stays_when_identical_licenses_expire_by_its_clock_first(triad, has_later_renewal):
-    """A renewal in another file becomes the active line at midnight, which changes the digest."""
-    renewal = license_text(triad, "31-dec-2024").replace(" BORROW", " START=1-dec-2023")
+def restart_with_license_that_ends_today(triad, renewal_start):
+    """Give all servers the same files. A renewal's line is the active one from midnight."""
     for server in triad.history.nodes:
         stop(triad, server)
-        if has_later_renewal:
-            directory = server.state_dir.parent
-            (directory / "renewal.lic").write_text(renewal)
-            server.change_settings(more_licenses=(directory / "renewal.lic",))
+        if renewal_start:
+            path = server.state_dir.parent / f"from-{renewal_start}.lic"
+            path.write_text(license_text(triad).replace(" BORROW", f" START={renewal_start}"))
+            server.change_settings(more_licenses=(path,))
         start(server, license_text(triad, TODAY))
-        triad.advance(5)
+        triad.advance(2)
+    run_until(triad.world, lambda: triad.states() == HEALTHY_STATES)
     triad.new_masters.clear()
-    digests = triad.primary.node.store.local.served_digests
-    set_clocks_before_midnight(triad, 2, 12, 12)
-    triad.advance(6)
+
+
+@pytest.mark.parametrize("renewal_start", ["", "1-dec-2023"])
+def test_master_stays_when_identical_licenses_expire_by_its_clock_first(triad, renewal_start):
+    restart_with_license_that_ends_today(triad, renewal_start)
+    store = triad.primary.node.store
+    digests = store.local.served_digests
+    set_clocks_before_midnight(triad, 2, 8, 8)
+    triad.advance(5)
     assert triad.primary.inspect(triad.primary.node.health) == "unlicensed"
-    assert (triad.primary.node.store.local.served_digests != digests) is has_later_renewal
+    assert (store.local.served_digests != digests) is bool(renewal_start)
     assert not gives_way(triad.primary)
-    triad.advance(10)
+    triad.advance(6)
     assert triad.new_masters == []
     assert triad.states() == HEALTHY_STATES
+
+
+def test_master_stays_when_peers_switch_to_renewal_first(triad):
+    restart_with_license_that_ends_today(triad, "15-nov-2023")
+    set_clocks_before_midnight(triad, 4, 1, 1)
+    # A poll can come before the tick that activates the renewal.
+    with patch.object(triad.primary.node, "tick", AsyncMock()):
+        triad.advance(8)
+    assert triad.new_masters == []

@@ -45,3 +45,11 @@ def test_server_does_not_give_way_to_unlicensed_peer():
     policy = update(health="unlicensed")
     assert not policy.is_giving_way
     assert not list(policy.warnings())
+
+
+@pytest.mark.parametrize("master,is_giving_way", [("", True), ("a", False)])
+def test_head_start_outlasts_peer_until_server_is_master(master, is_giving_way):
+    policy = update()
+    cluster = cluster_state(server_info("a"), server_info("c"), master=master)
+    policy.update(cluster, "", 101.0, can_elect=True)
+    assert policy.is_giving_way is is_giving_way
