@@ -274,6 +274,7 @@ class TriadUnavailable(PalError):
     """
 
     retryable = True
+    probes: tuple[Probe, ...] = ()
     _site_servername = ""  # The value in the site's INI file, if the user's file overrides it.
     _for_user = mark(
         "The license server cannot be reached. Check your network or VPN connection, or ask"
@@ -294,25 +295,31 @@ class TriadUnavailable(PalError):
     def _describe_for_user(self) -> str:
         if self._site_servername:
             return translate(SITE_SERVER_DIFFERS, servers=hide_secrets(self._site_servername))
+        if self._is_expired_by_clock():
+            return translate(EXPIRED_BY_CLOCK)
         return super()._describe_for_user()
+
+    def _is_expired_by_clock(self) -> bool:
+        """Return whether a server granted a seat that has expired by this computer's clock."""
+        return any(
+            probe.outcome == NOT_SIGNED_OUTCOME and probe.detail.endswith(EXPIRED_DETAIL)
+            for probe in self.probes
+        )
 
 
 class NoServerReachable(TriadUnavailable):
     """No node responded."""
 
     code = -15
-    probes: tuple[Probe, ...] = ()
 
     def _describe_for_user(self) -> str:
-        if self._site_servername:
+        if self._site_servername or self._is_expired_by_clock():
             return super()._describe_for_user()
         # Do not blame the network if a server was reached but could not be used.
         for probe in self.probes:
             if probe.outcome in UNUSABLE:
                 if UNKNOWN_ISSUER_DETAIL in probe.detail:
                     return translate(UNKNOWN_ISSUER)
-                if probe.outcome == NOT_SIGNED_OUTCOME and probe.detail.endswith(EXPIRED_DETAIL):
-                    return translate(EXPIRED_BY_CLOCK)
                 return translate(UNUSABLE[probe.outcome])
         return translate(self._for_user)
 
