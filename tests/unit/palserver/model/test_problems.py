@@ -17,7 +17,7 @@ def test_timestamp_is_truncated_to_milliseconds(fraction_s, digits):
     assert format_utc(1_900_000_000 + fraction_s) == f"2030-03-17T17:46:40.{digits}Z"
 
 
-@pytest.mark.parametrize("day", ["0100-01-01", "1900-01-01", "3001-02-01", "9999-12-31"])
-def test_timestamp_can_have_any_year_that_license_allows(day):
-    timestamp = f"{day}T23:59:59.000Z"
+@pytest.mark.parametrize("year", ["0100", "1900", "3001", "9999"])
+def test_timestamp_can_have_any_year_that_license_allows(year):
+    timestamp = f"{year}-12-31T23:59:59.000Z"
     assert format_utc(datetime.fromisoformat(timestamp).timestamp()) == timestamp
