@@ -121,6 +121,9 @@ class MasterElector:
 
     def update_cluster_state(self, cluster: ClusterState) -> None:
         """Record the latest state from etcd, and step down if this server may no longer serve."""
+        has_peer_returned = cluster.other_candidate and not self.cluster.other_candidate
+        if has_peer_returned and self.outdated_license.is_giving_way:
+            self._eligible_since = NEVER  # A restarted peer needs a whole head start.
         self.cluster = cluster
         self.lease_valid_until = self.session.valid_until
         needs_repair = cluster.is_etcd_missing_data

@@ -3,6 +3,7 @@
 The rule reads the health that the servers publish, which the other simulations leave out.
 """
 
+import asyncio
 from contextlib import ExitStack
 from datetime import UTC, datetime
 from unittest.mock import AsyncMock, patch
@@ -182,6 +183,23 @@ def test_brief_freeze_does_not_make_outdated_primary_master(triad, frozen_role):
     triad.advance(10)
     assert "primary" not in triad.new_masters
     assert triad.states() == PRIMARY_GIVES_WAY
+
+
+def test_secondary_that_returns_at_end_of_head_start_wins(triad):
+    restart_primary(triad, license_text(triad, EXPIRED))
+    stop(triad, triad.secondary)
+    triad.advance(1.5)
+    start(triad.secondary, license_text(triad))
+    prober = triad.secondary.node.store.prober
+    fetch_status = prober._fetch_status
+
+    async def fetch_slowly(*arguments):
+        await asyncio.sleep(1)
+        return await fetch_status(*arguments)
+
+    prober._fetch_status = fetch_slowly  # A server only runs for master after its first probes.
+    triad.advance(10)
+    assert triad.new_masters == ["secondary"]
 
 
 def test_outdated_primary_is_master_only_while_secondary_is_away(triad):
