@@ -7,7 +7,7 @@ is for end users. Errors keep their attributes when pickled.
 
 import sys
 
-from palclient.models import IDLE_REASON, Probe
+from palclient.models import EXPIRED_DETAIL, IDLE_REASON, Probe
 from palclient.secrecy import hide_in_exception, hide_secrets
 from palclient.translation import mark, translate
 from palclient.translation.user_messages import (
@@ -16,7 +16,6 @@ from palclient.translation.user_messages import (
     DENIALS,
     DENIED,
     EXPIRED_BY_CLOCK,
-    EXPIRED_DETAIL,
     FILE_HINTS,
     LOCAL_REFUSALS,
     LOCAL_REFUSED,

@@ -21,6 +21,9 @@ ROLES = (Role.PRIMARY, Role.SECONDARY, Role.TERTIARY)
 DEFAULT_PORTS = range(27000, 27010)
 # The prefix of `LeaseLost.reason` after an idle timeout. Applications match it; do not reword it.
 IDLE_REASON = "it was idle"
+# Ends the detail of a "not signed" probe if the server granted a seat that has expired by the
+# client's clock. It is also part of a ``BorrowedSeat.problem`` value, so it must never be reworded.
+EXPIRED_DETAIL = "has expired"
 
 
 class Endpoint(Value):

@@ -19,7 +19,7 @@ from typing import Any
 from palclient.core.flow import FailureKind, HttpRequest, HttpResponse, RequestFailure
 from palclient.core.json_fields import InvalidReplyError, read_text
 from palclient.core.protocol import parse_body
-from palclient.translation.user_messages import EXPIRED_DETAIL
+from palclient.models import EXPIRED_DETAIL
 from palclient.values import Value, replace
 
 # A triad needs only a few licenses, but an untrusted server could send any number.
@@ -95,7 +95,7 @@ class SignedLicense(Value):
         if borrowed_until <= datetime(today.year, today.month, today.day, tzinfo=UTC).timestamp():
             total = max(total, _count_seats_on(today - timedelta(days=1), lines))
         if not total:
-            return f"its license for {feature} {EXPIRED_DETAIL}"
+            return _describe_expiry(feature)
         if count > total:
             return f"its license has only {total} seats of {feature}"
         return ""
@@ -122,6 +122,10 @@ class SignedLicense(Value):
         if used_features and not any(feature in self.seats for feature in used_features):
             return "its license has none of the features that this client uses"
         return response
+
+
+def _describe_expiry(feature: str) -> str:
+    return f"its license for {feature} {EXPIRED_DETAIL}"
 
 
 def _count_seats_on(day: date, lines: Sequence[SignedSeats]) -> float:
@@ -331,12 +335,17 @@ def _check_grant(server_license: SignedLicense, response: HttpResponse, today: d
     if not isinstance(count, int):
         return "its grant has no count of seats"
     feature = str(grant.get("feature"))
-    if problem := server_license.explain_rejection(feature, count, today, _read_borrow_end(grant)):
-        return problem
+    problem = server_license.explain_rejection(feature, count, today, _read_borrow_end(grant))
     has_terms = any(name in grant for name in _DEFAULT_TERMS)
-    if has_terms and server_license.find_terms(grant, today) is None:
-        return "its grant has an expiry date or a vendor string that the publisher has not signed"
-    return ""
+    if not has_terms or feature in server_license.tampered:
+        return problem
+    if server_license.find_terms(grant, today):
+        return problem
+    if server_license.find_terms(grant, date.min):
+        # The seat's own line has expired, although the feature may have others.
+        return _describe_expiry(feature)
+    unsigned = "its grant has an expiry date or a vendor string that the publisher has not signed"
+    return problem or unsigned
 
 
 def _read_borrow_end(grant: Mapping[str, Any]) -> float:

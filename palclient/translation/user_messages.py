@@ -96,9 +96,6 @@ UNKNOWN_ISSUER = mark(
     "The server that responded has a certificate from an authority that this computer does not"
     " trust. Check your network or VPN connection, or ask your administrator."
 )
-# Ends the detail of a "not signed" probe if the server granted a seat that has expired by the
-# client's clock. It is also part of a ``BorrowedSeat.problem`` value, so it must never be reworded.
-EXPIRED_DETAIL = "has expired"
 EXPIRED_BY_CLOCK = mark(
     "The license has expired according to this computer's clock. Check this computer's date, or ask"
     " your administrator."

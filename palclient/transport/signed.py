@@ -130,7 +130,7 @@ def _expand_signed_packages(
 
     Several orders may define a package with the same name. The server pairs each line with the
     definition in its own file, but sends one text that no longer shows the files. Allowing any
-    definition gives a dishonest server nothing, since it could send only the one that it prefers.
+    definition gives a dishonest server nothing, since it controls which one the text selects.
     """
     signed_features: dict[str, list[FeatureLine]] = {}
     for line in license_file.features:

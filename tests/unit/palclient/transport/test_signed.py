@@ -95,7 +95,11 @@ def set_date(monkeypatch, today):
 def explain_borrowed_seat(verifier, borrowed_until):
     """Verify a seat that was borrowed under a license that expires on LAST_DAY."""
     text = sign("FEATURE CAD acme 1.0 30-jun-2031 3 BORROW")
-    grant = {"feature": "CAD", "count": 1, "borrowed_until": borrowed_until, "license": text}
+    return explain_grant(verifier, text, borrowed_until=borrowed_until)
+
+
+def explain_grant(verifier, text, **fields):
+    grant = {"feature": "CAD", "count": 1, "license": text, **fields}
     body = json.dumps(grant).encode()
     digest = sha256(text.encode()).hexdigest()
     signature = SERVER_KEY.private.sign(signed_payload("id", 201, digest, body))
@@ -116,6 +120,15 @@ def test_borrowed_seat_is_trusted_until_midnight_utc(monkeypatch, zone):
 def test_seat_borrowed_beyond_license_gets_no_extra_day(monkeypatch, until):
     set_date(monkeypatch, LAST_DAY + DAY)
     assert explain_borrowed_seat(new_verifier([PUBLISHER_KEY.public]), until) == EXPIRED
+
+
+@pytest.mark.parametrize("count", [1, 5])
+@pytest.mark.parametrize("days, problem", [(1, ""), (2, EXPIRED)])
+def test_seat_of_ended_line_is_expired_beside_permanent_line(monkeypatch, count, days, problem):
+    text = sign("FEATURE CAD acme 1.0 permanent 2", "INCREMENT CAD acme 1.0 30-jun-2031 3")
+    set_date(monkeypatch, LAST_DAY + days * DAY)
+    verifier = new_verifier([PUBLISHER_KEY.public])
+    assert explain_grant(verifier, text, count=count, license_expires="2031-06-30") == problem
 
 
 def test_verifier_does_not_keep_frozen_date(monkeypatch):
