@@ -23,6 +23,7 @@ from palserver.model.license_lines import (
     largest_order_size,
     summarize_pool,
 )
+from palserver.model.matched_text import GIVES_WAY
 from palserver.model.problems import format_utc
 from palserver.model.requests import Usage
 from palserver.model.roles import Role
@@ -184,7 +185,8 @@ def _describe_servers(
             state = "absent"
         name = node.name if is_local else configured_name
         health, warnings = health_by_server.get(name, ("", ()))
-        if state == "standby" and health == "starting":
+        gives_way = any(text.startswith(GIVES_WAY) for text in warnings)
+        if state == "standby" and (health == "starting" or gives_way):
             state = "starting"
         port, _, host = configured_name.partition("@")
         yield {

@@ -15,5 +15,8 @@ LOG_PEER_CONNECTED = "Connected to"
 LOG_MASTER = "CONNECTED, master is"
 LOG_LISTENING = "listens on"
 
+# A console searches the start of each peer's warnings for this, to show that peer as `starting`.
+GIVES_WAY = "This server gives way"
+
 # In a peer's response to an administrator's command, this means that it runs an older release.
 UNKNOWN_COMMAND = "does not know"

@@ -34,6 +34,7 @@ def test_text_matched_by_other_releases_is_unchanged():
         "LOG_PEER_CONNECTED": "Connected to",
         "LOG_MASTER": "CONNECTED, master is",
         "LOG_LISTENING": "listens on",
+        "GIVES_WAY": "This server gives way",
         "UNKNOWN_COMMAND": "does not know",
     }
     assert error_messages.CANNOT_STORE == "cannot store seats"
@@ -46,7 +47,7 @@ def test_text_matched_by_other_releases_is_unchanged():
         "electing",
     )
     assert user_messages.UNKNOWN_ISSUER_DETAIL == "its certificate has an unknown issuer"
-    assert user_messages.EXPIRED_DETAIL == "has expired"
+    assert models.EXPIRED_DETAIL == "has expired"
     assert models.IDLE_REASON == "it was idle"
 
 
@@ -77,6 +78,7 @@ def referenced_names(location):
         ("LOG_PEER_CONNECTED", "palserver.triad.node", "palserver.node.monitors.state_inspection"),
         ("LOG_MASTER", "palserver.node.node", "palserver.node.monitors.state_inspection"),
         ("LOG_LISTENING", "palserver.process", "palserver.node.monitors.state_inspection"),
+        ("GIVES_WAY", "palserver.triad.election.outdated_license", "palserver.console.overview"),
         ("UNKNOWN_COMMAND", "palserver.node.admin_commands", "palserver.triad.admin.commands"),
         (
             "_STILL_INSTALLED",

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
+from palserver.model.matched_text import GIVES_WAY
 from palserver.model.timing import HOUR_S, LONG_AGO
 from palserver.triad.election.roster import ClusterState, PublishedServerInfo
 
@@ -79,9 +80,9 @@ class OutdatedLicensePolicy:
         """Yield a warning while this server gives way."""
         if self.is_giving_way and self._peer_name:
             yield (
-                f"This server gives way to {self._peer_name}, because it has no valid"
-                " license line and that server has one. Copy the current license files to this"
-                " server, and run `palserver reread`. Until then, do not stop that server."
+                f"{GIVES_WAY} to {self._peer_name}, because it has no valid license line and that"
+                " server has one. Copy the current license files to this server, and run"
+                " `palserver reread`. Until then, do not stop that server."
             )
 
 

@@ -126,6 +126,12 @@ def test_cards_show_health_of_peers_and_headline_that_of_master(
     assert ("good state" in page.body) == is_serving
 
 
+def test_peer_that_gives_way_is_not_shown_as_standby():
+    node = StubTriadNode(master=Role.SECONDARY, reachable_peers=PEERS)
+    node.reported_health = {"@c": ("unlicensed", ["This server gives way to 27000@b."])}
+    assert find_texts(SERVER_STATE, render(node))[2] == "starting, unlicensed"
+
+
 @pytest.mark.parametrize(
     "state, yields_to, suspension, shown, headline",
     [
