@@ -257,8 +257,8 @@ AGREEMENT = CheckDefinition(
             " the manual. Restarting the servers is not enough."
         ),
         "settings": _failure(
-            "Install the same license and options files on all three servers, and restart them one"
-            " by one."
+            "Install the same license and options files on all three servers, and run"
+            " `palserver reread`."
         ),
         "versions": _warning("Install the same version on all three servers."),
     },
@@ -350,8 +350,8 @@ FEATURES = CheckDefinition(
         "full": _failure(_WAIT),
         "some-full": _warning("`palclient status --usage` shows who holds the seats."),
         "no-seats": _warning(
-            "The feature's license may start later. Run `palclient license lint` on the servers'"
-            " license files.",
+            "The feature's license may start later, or the server may not support its line. Run"
+            " `palclient license lint` on the servers' license files.",
             reported_as="some-full",
         ),
     },
