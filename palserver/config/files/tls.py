@@ -126,28 +126,21 @@ def summarize_chain(chain: Sequence[x509.Certificate]) -> CertificateSummary:
 def find_ca_expiry_s(chain: Sequence[x509.Certificate], context: ssl.SSLContext) -> float:
     """Return when the first of the CAs in ``context`` that ``chain`` depends on expires.
 
-    A renewed or cross-signed CA has several copies, of which the one that is usable the longest
-    counts. Returns `NEVER` if no issuer is found.
+    Of several copies of a renewed CA, the last to expire counts. Returns `NEVER` if no issuer is
+    found.
     """
     trusted = context.get_ca_certs(binary_form=True)
+    expiry_s = NEVER
     # Skip any intermediate CAs that only the chain contains.
-    issuers = next(filter(None, (_list_issuers(cert, trusted) for cert in chain)), ())
-    return _find_path_expiry_s(issuers, trusted)
-
-
-def _find_path_expiry_s(copies: Sequence[x509.Certificate], trusted: Sequence[bytes]) -> float:
-    """Return when the last path from one of a CA's ``copies`` to a root expires."""
-    # Each CA is visited once, because a root is its own issuer.
-    visited = [copy.public_bytes(Encoding.DER) for copy in copies]
-    others = [der for der in trusted if der not in visited]
-    expiries_s = (
-        min(
-            copy.not_valid_after_utc.timestamp(),
-            _find_path_expiry_s(_list_issuers(copy, others), others),
-        )
-        for copy in copies
-    )
-    return max(expiries_s, default=NEVER)
+    issuers = next(filter(None, (_list_issuers(cert, trusted) for cert in chain)), None)
+    while issuers:
+        # Each CA is visited once, because a root is its own issuer.
+        visited = [issuer.public_bytes(Encoding.DER) for issuer in issuers]
+        trusted = [der for der in trusted if der not in visited]
+        latest = max(issuers, key=lambda issuer: issuer.not_valid_after_utc)
+        expiry_s = min(expiry_s, latest.not_valid_after_utc.timestamp())
+        issuers = _list_issuers(latest, trusted)
+    return expiry_s
 
 
 def _list_issuers(certificate: x509.Certificate, ders: Sequence[bytes]) -> list[x509.Certificate]:

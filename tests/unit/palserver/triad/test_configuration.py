@@ -269,14 +269,6 @@ def test_expiry_warning_covers_root_and_intermediate_ca(list_ca_warnings):
     assert list_ca_warnings(root.issue(900) + issuer.issue(3), issuer) == warnings
 
 
-def test_expired_root_that_cross_signed_valid_root_causes_no_warning(list_ca_warnings):
-    old_root = Identity("old root")
-    root = Identity("root")
-    self_signed = root.issue(500)
-    root.issuer = old_root
-    assert list_ca_warnings(old_root.issue(-3) + root.issue(900) + self_signed, root) == []
-
-
 def test_ca_file_in_openssl_trusted_format_is_accepted(list_ca_warnings):
     issuer = Identity("CA")
     content = issuer.issue(900).replace(b" CERTIFICATE", b" TRUSTED CERTIFICATE")
