@@ -11,7 +11,12 @@ from palclient.translation.released_texts import RELEASED_IDS, list_message_ids
 from tests.compat.source_strings import message_ids, translatable_texts
 from tests.support.releases import CURRENT_SOURCE, DESKTOP_RELEASES, RELEASES, release_source
 
-NEW_TEXTS = set()
+NEW_TEXTS = {
+    (
+        "The license has expired according to this computer's clock. Check this computer's date, or"
+        " ask your administrator."
+    )
+}
 """Texts added since the latest release. A reworded text belongs in ``RELEASED_IDS`` instead."""
 
 
