@@ -36,6 +36,7 @@ from palclient.issuing import Feature, issue_license
 from palclient.keys import keyring, renewer
 from palclient.keys.shop import ShopUnreachable
 from palclient.licenses.file.reader import read_license_file
+from palclient.platforms.clock import monotonic
 from palclient.runtime.polling import repeat
 from tests.support.fixtures.dialogs import start_signed_server, write_site_servername
 from tests.support.licenses import make_signed_license
@@ -858,6 +859,9 @@ def test_deactivation_deletes_license_and_lease_falls_back_to_next_source(
     harness.wait_for_renewals()
 
     service.keys.deactivate(lease)
+    # The lease can outlast its license by one tick of the clock, which is 16 ms on Windows.
+    deactivated_at = monotonic()
+    wait_until(lambda: monotonic() > deactivated_at, "the clock advances")
     if not lease.valid:
         actual_source = "none"
     elif lease.is_trial:
