@@ -1,6 +1,5 @@
 """``refresh()`` gets a renewed license's expiry date from released servers, and from a triad."""
 
-import sys
 from datetime import date
 
 import pytest
@@ -13,10 +12,12 @@ from tests.support.processes.released_servers import (
     run_admin_command,
     versioned_triad,
 )
-from tests.support.releases import CURRENT_SOURCE, SERVER_RELEASES, release_source
-
-# Releases 0.3.0 to 0.6.0 pass SQLite's timeout by position, and crash when they first write events.
-RELEASES_BROKEN_ON_PYTHON_3_15 = ("3c9e8fe3", "a2207699", "4c794396", "3781744a")
+from tests.support.releases import (
+    CURRENT_SOURCE,
+    SERVER_RELEASES,
+    release_source,
+    skip_if_server_cannot_run,
+)
 
 
 def extend_license(*nodes):
@@ -28,8 +29,7 @@ def extend_license(*nodes):
 
 @pytest.mark.parametrize("commit", SERVER_RELEASES)
 def test_refresh_gets_extended_expiry_from_released_server(tmp_path, commit):
-    if sys.version_info >= (3, 15) and commit in RELEASES_BROKEN_ON_PYTHON_3_15:
-        pytest.skip("this release's server needs Python 3.14 or earlier")
+    skip_if_server_cannot_run(commit)
     with (
         ReleasedServerProcess(tmp_path, release_source(commit)) as server,
         Client(server.start().servername) as client,

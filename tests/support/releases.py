@@ -100,6 +100,12 @@ def for_live_triads(releases, *, oldest=1):
     return releases if os.environ.get("ALL_RELEASES") else (*releases[:oldest], releases[-1])
 
 
+def skip_if_server_cannot_run(commit):
+    """Servers 0.3.0 to 0.6.0 pass SQLite's timeout by position, and crash on writing an event."""
+    if sys.version_info >= (3, 15) and commit in RELEASES[3:7]:
+        pytest.skip("this release's server needs Python 3.14 or earlier")
+
+
 @dataclass(frozen=True)
 class SourceTree:
     """One version's packages. They run with the dependencies installed in this environment."""

@@ -37,7 +37,7 @@ from palclient.values import replace
 from tests.support.processes.children import WAIT_TIMEOUT_S, clean_environment, wait_until
 from tests.support.processes.released_servers import ReleasedServerProcess
 from tests.support.processes.servers import DAY_S, HOST, ServerProcess
-from tests.support.releases import home_environment, release_source
+from tests.support.releases import home_environment, release_source, skip_if_server_cannot_run
 from tests.support.systems import needs_posix
 
 pytestmark = [pytest.mark.real, pytest.mark.long]
@@ -82,6 +82,7 @@ def get_server(tmp_path_factory):
             server.options_file.write_text("EXCLUDE_BORROW NO_BORROW0 USER ann\n")
             return server.start()
 
+        skip_if_server_cannot_run(version)
         # An earlier release gets the same features, with a placeholder signature.
         server = stack.enter_context(ReleasedServerProcess(directory, release_source(version)))
         lines = [f"SERVER {HOST} ANY {server.port}", f"VENDOR {server.vendor}"]
