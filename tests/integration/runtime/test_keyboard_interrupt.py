@@ -44,12 +44,16 @@ class KeyboardInterruptInjector:
         self.phase = "checkout"
         self.location = ""
 
-    def __call__(self, frame: FrameType, event: str, _argument: object) -> None:
+    def __call__(self, frame: FrameType, event: str, argument: object) -> None:
         """A ``sys.setprofile`` hook that simulates Ctrl-C at the nth call or C return in palclient.
 
         It skips finalizers, where Python ignores KeyboardInterrupt, and ``Value.__init__``, where
         an interrupt has the same effect as in the ``__post_init__`` that follows.
         """
+        # Python 3.15 reports this return, but handles no signal until the with block has begun.
+        is_entering = event == "c_return" and getattr(argument, "__name__", "") == "__enter__"
+        if is_entering and sys.version_info >= (3, 15):
+            return
         if (
             event in ("call", "c_return")
             and frame.f_code.co_filename.startswith(PACKAGE_DIRECTORY)
