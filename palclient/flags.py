@@ -41,6 +41,11 @@ class RepeatedFlagDetector:
         )
         return list(dict.fromkeys(warnings))
 
+    def list_conflicts(self) -> list[str]:
+        """Return the flags that store a single value, but were given different ones."""
+        flags = (_get_name(argument.action) for argument in self._find_overridden())
+        return list(dict.fromkeys(flags))
+
     def overridden(self) -> Iterator[tuple[str, Any]]:
         """Yield (flag, path) for each overridden path. palserver copies them into service units."""
         yield from dict.fromkeys(

@@ -14,6 +14,7 @@ from palclient.logs import print_input_warning
 from palclient.secrecy import hide_secrets
 
 _MAX_SECONDS = 3600
+_ANY_FLAG = "*"
 UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
 
 
@@ -46,6 +47,15 @@ def json_if_interrupted(argv: list[str]) -> Iterator[None]:
         raise
 
 
+def forbid_conflicts(parser: argparse.ArgumentParser, advice: str, flag: str = _ANY_FLAG) -> None:
+    """Make `parse_arguments` reject different values of ``flag``, or of any of the parser's flags.
+
+    Otherwise, the last value is used, with a warning. The error ends with ``advice``.
+    """
+    advice_by_flag = parser.get_default("conflict_advice") or {}
+    parser.set_defaults(conflict_advice={**advice_by_flag, flag: advice})
+
+
 def parse_arguments(parser: argparse.ArgumentParser, argv: list[str]) -> argparse.Namespace:
     """Parse the command line. With ``--json``, also report usage errors as JSON.
 
@@ -57,10 +67,14 @@ def parse_arguments(parser: argparse.ArgumentParser, argv: list[str]) -> argpars
     try:
         with redirect_stderr(messages):
             options, unknown = parser.parse_known_args(argv)
+            # `parse_args` would show the usage of the whole program.
+            command_parser = getattr(options, "parser", parser)
             if unknown:
-                # `parse_args` would show the usage of the whole program.
-                command_parser = getattr(options, "parser", parser)
                 command_parser.error(f"unrecognized arguments: {' '.join(unknown)}")
+            advice_by_flag = getattr(options, "conflict_advice", {})
+            for flag in repeated_flags.list_conflicts():
+                if advice := advice_by_flag.get(flag) or advice_by_flag.get(_ANY_FLAG):
+                    command_parser.error(f"{flag} was given different values. {advice}")
     except SystemExit as system_exit:
         if system_exit.code and "--json" in argv:
             message = messages.getvalue().rpartition("error: ")[2].strip()

@@ -65,7 +65,7 @@ def test_floating_and_borrowed_leases_follow_license_terms(license_path, signed)
 @pytest.mark.parametrize("hostids", ["0a01\n0b02\n", "0a01\r\n0b02", "0a01 0b02", '"0a01 0b02"'])
 def test_multiple_host_ids_are_written_to_one_server_line(license_path, hostids):
     """``--hostids "$(palclient license hostid)"`` passes one line per network adapter."""
-    flags = [*BASE_FLAGS, "--servers", "27005@a", "--hostids", hostids]
+    flags = ["--feature", "X=1", "--servers", "27005@a", "--hostids", hostids]
     assert cli.main(["license", "new", str(license_path), *flags]) == 0
     (server,) = read_license_file(license_path).servers
     assert server.hostid == "0a01 0b02"

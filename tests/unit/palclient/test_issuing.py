@@ -215,8 +215,6 @@ def test_license_new_add_writes_increment_line_for_requesting_server(workdir, ca
     "flags, message",
     [
         ("", "without --key"),
-        ("--key key.pem --expires 2090-01-01 --expires 2091-01-01", "2090-01-01 is ignored"),
-        ("--key key.pem --version 1 --version 2", "--version was given more than once"),
         ("--key key.pem --feature CAM=2", "CAM has no effect"),
     ],
 )
@@ -224,6 +222,22 @@ def test_license_new_warns_about_suspicious_flags(workdir, capsys, flags, messag
     assert cli.main(f"{LICENSE_NEW_COMMAND} {flags}".split()) == 0
     assert message in capsys.readouterr().err
     assert (workdir / "out.dat").exists()
+
+
+@pytest.mark.parametrize(
+    "flag, first, second",
+    [("--expires", "permanent", "2091-01-01"), ("--version", "1", "2"), ("--borrow", "1", "2")],
+)
+def test_license_new_rejects_different_values_of_single_option(
+    workdir, capsys, flag, first, second
+):
+    command = f"{LICENSE_NEW_COMMAND} --key key.pem {flag} {first} --feature FEA=1 {flag}"
+    with pytest.raises(SystemExit, match="2"):
+        cli.main([*command.split(), second])
+    assert f"{flag} was given different values." in capsys.readouterr().err
+    assert not (workdir / "out.dat").exists()
+
+    assert cli.main([*command.split(), first]) == 0
 
 
 def test_license_new_rejects_seat_count_above_limit(workdir, capsys):

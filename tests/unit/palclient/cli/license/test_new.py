@@ -109,8 +109,12 @@ def test_new_with_invalid_option_writes_neither_license_nor_key(
     working_directory: Path,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
+    options = list(TRIAD_LICENSE_OPTIONS)
+    if invalid_option[0] in options:
+        position = options.index(invalid_option[0])
+        del options[position : position + 2]
     exit_code, _, err = run_license(
-        capsys, "new", "license.dat", *TRIAD_LICENSE_OPTIONS, *invalid_option, "--key", "key.pem"
+        capsys, "new", "license.dat", *options, *invalid_option, "--key", "key.pem"
     )
     assert exit_code == 2  # ExitCode.USAGE
     assert message in err
