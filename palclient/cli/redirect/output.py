@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import csv
 import os
-import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict
@@ -38,6 +37,7 @@ from palclient.redirect.results import (
 from palclient.redirect.run_history import RunSummary
 from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import escape_unprintable
+from palclient.text.formulas import escape_cell
 
 _REGISTRY_MACHINE = "registry"  # the machine name reported for registry values
 _COLUMNS = (
@@ -54,10 +54,6 @@ _COLUMNS = (
 )
 # The start of every report, including older ones without the last two columns.
 _CSV_HEADER_PREFIX = ",".join(_COLUMNS[:-2]).encode("utf-8-sig")
-# Spreadsheets run such a cell as a formula, unless it is prefixed with a quote. In many locales, a
-# semicolon starts a new cell. The last four characters are the full-width forms.
-_FORMULA = re.compile(r"(^|;)(?=[ ']*[=+\-@\t\r\n\uff1d\uff0b\uff0d\uff20])")
-_ESCAPED_FORMULA = re.compile(_FORMULA.pattern.replace("(?=", "'(?="))
 # It is normal for many files to be skipped for these reasons, so they are counted but not listed.
 _ROUTINE_SKIP_REASONS = {
     Why.NO_SERVERNAME: "no SERVERNAME",
@@ -269,20 +265,11 @@ def write_csv_report(
                 for outcome in report.outcomes
             )
             writer.writerows(
-                [_escape_cell(str(cell or "")) for cell in row.values()] for row in rows
+                [escape_cell(str(cell or "")) for cell in row.values()] for row in rows
             )
     except OSError as error:
         return explain(error)
     return ""
-
-
-def _escape_cell(text: str) -> str:
-    return _FORMULA.sub(r"\1'", text)
-
-
-def unescape_cell(text: str) -> str:
-    """Remove the quotes that keep spreadsheets from running a cell as a formula."""
-    return _ESCAPED_FORMULA.sub(r"\1", text)
 
 
 def print_report_json(

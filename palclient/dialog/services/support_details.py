@@ -6,7 +6,7 @@ import os
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import datetime
 
 from palclient import __version__
 from palclient.client.lease import Lease
@@ -18,6 +18,7 @@ from palclient.dialog.services.machine_info import MachineInfo
 from palclient.errors import PalError
 from palclient.formats.access_key import hide_access_key
 from palclient.text.excerpt import escape_unprintable
+from palclient.text.timestamps import format_utc
 
 
 def format_support_details(
@@ -72,7 +73,7 @@ def hide_keys(key_service: LicenseKeyService, text: str) -> str:
 def _describe_renewal(stored_key: StoredLicenseKey) -> str:
     text = stored_key.outcome.value
     with suppress(ValueError, OverflowError, OSError):
-        text += f" on {datetime.fromtimestamp(stored_key.completed_at, UTC):%Y-%m-%d %H:%M} UTC"
+        text += f" on {format_utc(stored_key.completed_at)}"
     return f"{text}\n{stored_key.detail}".rstrip()
 
 

@@ -1,8 +1,4 @@
-"""Reject a license file that was tampered with or issued for another machine (T12).
-
-Signature verification is deliberately independent of ``palclient.licenses.file.signing``. A bug in
-shared code could affect signing and verification alike, and go unnoticed.
-"""
+"""Reject a license file that was tampered with or issued for another machine (T12)."""
 
 from __future__ import annotations
 
@@ -13,9 +9,9 @@ from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
 from palclient.licenses.file.hostid import is_hostid_of
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.signing import (
-    build_signed_payload,
+    SignatureStatus,
+    check_signature,
     parse_sign_value,
-    require_cryptography,
 )
 
 # FLEXnet's error numbers.
@@ -93,28 +89,7 @@ def find_tampered_lines(license_file: LicenseFile) -> list[FeatureLine | Package
     if not any(parse_sign_value(line.sign or "") for line in lines):
         return []
     try:
-        return [
-            line
-            for line in lines
-            if not _is_valid_signature(line.sign or "", build_signed_payload(license_file, line))
-        ]
+        import cryptography.exceptions  # noqa: F401
     except ModuleNotFoundError:
         return []
-
-
-def _is_valid_signature(sign_value: str, payload: bytes) -> bool:
-    """Verify ``payload`` against a ``SIGN=`` value, which holds an Ed25519 key and signature."""
-    from cryptography.exceptions import InvalidSignature
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
-
-    require_cryptography()  # If FIPS mode refuses Ed25519, every signature would seem invalid.
-    parts = parse_sign_value(sign_value)
-    if parts is None:
-        return False
-    public_key, signature = parts
-    try:
-        Ed25519PublicKey.from_public_bytes(public_key).verify(signature, payload)
-    # ValueError means that the public key is malformed.
-    except (InvalidSignature, ValueError):
-        return False
-    return True
+    return [line for line in lines if check_signature(license_file, line) != SignatureStatus.VALID]

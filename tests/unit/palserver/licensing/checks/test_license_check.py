@@ -10,7 +10,7 @@ import pytest
 from palclient.errors import ConfigError
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
-from palclient.licenses.file.signing import SignatureStatus, check_signature, new_key
+from palclient.licenses.file.signing import new_key
 from palclient.licenses.file.text_signing import sign_license
 from palserver.licensing.checks.license_check import (
     BAD_FILE,
@@ -159,27 +159,6 @@ def test_foreign_signature_is_accepted_unless_mixed_with_ours() -> None:
 def test_signatures_are_not_checked_without_cryptography(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "cryptography.exceptions", None)
     assert find_tampered_lines(parse_license(SIGNED_LICENSE.replace(" 5 ", " 6 "))) == []
-
-
-@pytest.mark.parametrize(
-    "old, new",
-    [
-        ("", ""),
-        (" 5 ", " 6 "),
-        ("0A0027000001", "1"),
-        ("SIGN=ed25519:", "SIGN=ed25519:0"),
-        ("permanent", "1-jan-2040"),
-    ],
-)
-def test_client_and_server_detect_same_tampered_lines(old: str, new: str) -> None:
-    """The two verify signatures with independent code."""
-    license_file = parse_license(SIGNED_LICENSE.replace(old, new))
-    rejected_by_client = [
-        line
-        for line in license_file.features
-        if check_signature(license_file, line) != SignatureStatus.VALID
-    ]
-    assert rejected_by_client == find_tampered_lines(license_file)
 
 
 def test_superseded_and_uncounted_lines_provide_no_seats() -> None:
