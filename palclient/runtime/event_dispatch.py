@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from inspect import CO_COROUTINE
+from inspect import CO_COROUTINE, getattr_static
 from types import CoroutineType, FunctionType, MethodType
 from typing import Protocol
 
@@ -21,6 +21,10 @@ from palclient.transport import is_urgent
 MAX_QUEUED_EVENTS = 1000
 # The maximum number of idle threads among sibling dispatchers. Any others exit.
 MAX_IDLE_THREADS = 2
+ASYNC_LISTENER_ADVICE = (
+    "Pass a regular function, which can schedule the coroutine with"
+    " asyncio.run_coroutine_threadsafe()."
+)
 
 
 class Dispatcher(Protocol):
@@ -154,16 +158,9 @@ def is_async_function(listener: object) -> bool:
         listener = listener.func
     if type(listener) is MethodType:
         listener = listener.__func__
+    if type(listener) is not FunctionType:
+        listener = getattr_static(type(listener), "__call__", None)
     return type(listener) is FunctionType and bool(listener.__code__.co_flags & CO_COROUTINE)
-
-
-def warn_about_async_listener() -> None:
-    """Warn that an ``on_event`` callback creates coroutines, which nothing awaits."""
-    logs.warn_visibly(
-        "async on_event",
-        "on_event is an async function, so it never runs. Pass a regular function, which can"
-        " schedule the coroutine with asyncio.run_coroutine_threadsafe().",
-    )
 
 
 def call_listener(
@@ -175,9 +172,9 @@ def call_listener(
     try:
         result = listener(event)
         # Argument validation cannot see an async function behind a wrapper, such as a lambda.
-        is_wrapped_async = type(result) is CoroutineType and not is_async_function(listener)
-        if is_wrapped_async and isinstance(event, Acquired):
-            warn_about_async_listener()
+        if type(result) is CoroutineType and isinstance(event, Acquired):
+            message = "on_event returned a coroutine, which never runs. %s"
+            logs.warn_visibly("async on_event", message, ASYNC_LISTENER_ADVICE)
     except exception_type as error:
         # A bug in the application's callback must not affect its leases.
         event_name = type(event).__name__

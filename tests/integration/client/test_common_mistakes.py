@@ -3,12 +3,13 @@
 import asyncio
 import re
 import sys
-from contextlib import closing
+from contextlib import ExitStack, closing, suppress
+from functools import partial
 
 import pytest
 
 import palclient
-from palclient import Client, ConfigError, LeaseLost, TriadUnavailable
+from palclient import Client, ConfigError, LeaseLost, LeaseState, TriadUnavailable
 from palclient.cli import main
 from palclient.client.shared_lease import release_unused_seats
 from tests.support.fixtures.user_settings import write_ini_file
@@ -31,55 +32,80 @@ asyncio.run(main())
 @pytest.mark.parametrize(
     "listener, warning_count",
     [
-        ("handle", 1),
         ("lambda event: handle(event)", 1),
         ("lambda event: asyncio.create_task(handle(event))", 0),
     ],
 )
-def test_async_listener_warns(server, listener, warning_count):
+def test_listener_that_returns_coroutine_warns(server, listener, warning_count):
     with PythonProcess(ASYNC_LISTENER.format(listener), server.start().servername) as child:
         assert child.wait_for_exit() == 0
-        assert child.stderr.count("on_event is an async function") == warning_count
+        assert child.stderr.count("on_event returned a coroutine") == warning_count
+
+
+class _AsyncListener:
+    async def __call__(self, event): ...
 
 
 @pytest.mark.parametrize("check_out", [palclient.checkout, palclient.seat])
-def test_second_with_block_warns(server, caplog, check_out):
+@pytest.mark.parametrize(
+    "listener", [asyncio.sleep, partial(asyncio.sleep), _AsyncListener().__call__, _AsyncListener()]
+)
+def test_async_listener_is_rejected(check_out, listener):
+    with pytest.raises(ConfigError, match="Pass a regular function"):
+        check_out("F", servers=SERVERS, on_event=listener, timeout=0)
+
+
+@pytest.mark.parametrize("keys", ["", b"", bytearray()])
+@pytest.mark.parametrize(
+    "call",
+    [
+        partial(palclient.checkout, "F", timeout=0),
+        partial(palclient.seat, "F", timeout=0),
+        palclient.doctor,
+        Client,
+    ],
+)
+def test_empty_string_as_publisher_keys_is_rejected(call, keys):
+    with pytest.raises(ConfigError, match="got an empty string"):
+        call(servers=SERVERS, publisher_keys=keys)
+
+
+@pytest.mark.parametrize("check_out", [palclient.checkout, palclient.seat])
+def test_second_with_block_raises(server, check_out):
     with check_out("F", servers=server.start().servername) as lease:
-        assert "without a seat" not in caplog.text
-    with lease:
-        assert "without a seat" in caplog.text
+        assert lease.valid
+    with pytest.raises(LeaseLost, match="Check out a new lease"), lease:
+        pytest.fail("The block ran without a seat.")
     release_unused_seats()
 
 
-def test_second_async_with_block_warns(server, caplog):
-    async def enter_twice():
-        lease = await palclient.acheckout("F", servers=server.start().servername)
-        async with lease:
-            assert "without a seat" not in caplog.text
-        async with lease:
-            assert "without a seat" in caplog.text
-
-    asyncio.run(enter_twice())
-
-
-def test_nested_with_block_warns(server, caplog):
-    with palclient.checkout("F", servers=server.start().servername) as lease, lease:
-        assert "already in a with block" in caplog.text
-
-
-def test_nested_async_with_block_warns(server, caplog):
-    async def enter_twice():
-        async with palclient.acheckout("F", servers=server.start().servername) as lease, lease:
-            assert "already in a with block" in caplog.text
-
-    asyncio.run(enter_twice())
-
-
-def test_nested_shared_seats_do_not_warn(server, caplog):
-    servers = server.start().servername
-    with palclient.seat("F", servers=servers), palclient.seat("F", servers=servers):
-        assert "with block" not in caplog.text
+@pytest.mark.parametrize("check_out", [palclient.checkout, palclient.seat])
+def test_outermost_with_block_releases_seat(server, check_out):
+    with check_out("F", servers=server.start().servername) as lease:
+        with suppress(KeyError), lease:
+            raise KeyError
+        assert lease.valid
+    assert lease.state is LeaseState.RETURNED
     release_unused_seats()
+
+
+def test_outermost_async_with_block_releases_seat_for_good(server):
+    async def use_lease():
+        async with palclient.acheckout("F", servers=server.start().servername) as lease:
+            async with lease:
+                pass
+            assert lease.valid
+        with pytest.raises(LeaseLost, match="Check out a new lease"):
+            async with lease:
+                pytest.fail("The block ran without a seat.")
+
+    asyncio.run(use_lease())
+
+
+def test_exit_without_enter_releases_seat(server):
+    with ExitStack() as stack:
+        lease = stack.push(palclient.checkout("F", servers=server.start().servername))
+    assert lease.state is LeaseState.RETURNED
 
 
 @pytest.mark.parametrize("check_out", [palclient.checkout, palclient.seat])

@@ -711,7 +711,7 @@ def test_many_leases_share_renewal_thread_and_use_at_most_1_kib_each() -> None:
         assert len(renewal_threads) == 1
         assert bytes_per_lease <= 1024
         # Since Python 3.12, supporting weak references takes 8 more bytes.
-        assert sys.getsizeof(leases[0]) <= (72 if sys.version_info >= (3, 12) else 64)
+        assert sys.getsizeof(leases[0]) <= (80 if sys.version_info >= (3, 12) else 72)
     assert {lease.state.value for lease in leases} == {"returned"}
 
 

@@ -1,7 +1,6 @@
-"""The checks that warn about mistakes accept an application's mocks, stubs and subclasses."""
+"""The checks for mistakes accept an application's mocks, stubs and subclasses."""
 
 import asyncio
-from functools import partial
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, MagicMock, Mock, create_autospec
 
@@ -17,8 +16,6 @@ def on_event(event): ...
 
 class _Window:
     def on_event(self, event): ...
-
-    async def on_event_async(self, event): ...
 
 
 class _UnboundProxy:
@@ -41,18 +38,12 @@ def test_mock_listeners_get_events_without_warning(server, caplog):
             client.with_options(on_event=listener).checkout("F").checkin()
         wait_until(lambda: all(mock.call_count == 2 for mock in listeners), "all events arrive")
     assert all(isinstance(mock.call_args_list[0].args[0], Acquired) for mock in listeners)
-    assert "async function" not in caplog.text
+    assert "coroutine" not in caplog.text
 
 
 def test_proxy_listener_is_accepted(caplog):
     Client(on_event=_UnboundProxy()).close()
     assert not caplog.text
-
-
-@pytest.mark.parametrize("wrap", [lambda method: method, partial])
-def test_async_method_is_reported_before_any_event(caplog, wrap):
-    Client(on_event=wrap(_Window().on_event_async)).close()
-    assert "on_event is an async function" in caplog.text
 
 
 @pytest.mark.parametrize("base", [Lease, AsyncLease])

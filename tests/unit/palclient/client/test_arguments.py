@@ -19,7 +19,6 @@ from palclient.client.arguments import (
     MAX_NAME_LENGTH,
     MAX_TTL_S,
     ClientDefaults,
-    _warn_about_false_reacquire,
     check_arguments,
     check_holder,
     check_request,
@@ -208,15 +207,10 @@ def test_cli_reports_unwritable_stdout_without_traceback() -> None:
     assert "Traceback" not in result.stderr
 
 
-@pytest.mark.parametrize(
-    "value, default, warning_count",
-    [(False, "auto", 1), (0, "auto", 1), ("", "auto", 1), (None, "auto", 0), (False, "never", 0)],
-)
-def test_false_reacquire_selects_default_and_is_logged_once(value, default, warning_count, caplog):
-    _warn_about_false_reacquire.cache_clear()
+@pytest.mark.parametrize("value", [False, True, 0, ""])
+@pytest.mark.parametrize("default", ["auto", "never"])
+def test_reacquire_must_be_auto_or_never(value, default):
     defaults = ClientDefaults(timeout_s=1.0, retry=RetryPolicy(), holder=None, reacquire=default)
     request = {"feature": "X", "version": "0", "count": 1, "timeout": None, "reacquire": value}
-    for _ in range(2):
-        arguments = check_arguments(defaults, get_process_holder(), **request)
-        assert arguments.reacquire == (default == "auto")
-    assert caplog.text.count('pass reacquire="never"') == warning_count
+    with pytest.raises(ConfigError, match='must be "auto" or "never"'):
+        check_arguments(defaults, get_process_holder(), **request)
