@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from palclient.text.decoding import detect_encoding
 from palclient.text.lexical import LINE_END
 
 _SETTING = re.compile(r"[^;#=]+=")
@@ -15,7 +16,9 @@ def is_zero_filled(raw: bytes) -> bool:
     A power failure leaves such a file if its new size reached the disk, but its data did not. A
     setting is complete if its line ending is present; otherwise its value may be truncated.
     """
-    if raw.startswith((b"\xff\xfe", b"\xfe\xff")):
+    encoding = detect_encoding(raw)
+    if encoding.is_wide and encoding.bom:
+        # A UTF-16 BOM followed by NUL bytes looks like that of UTF-32.
         text = raw[: len(raw) // 2 * 2].decode("utf-16", "replace")
     else:
         text = raw.decode("latin-1")

@@ -6,11 +6,11 @@ import re
 
 from palclient.file_in_use import open_with_retries
 from palclient.formats.ini import IniDocument
+from palclient.text.decoding import detect_encoding
 from palclient.text.source import read_limited
 
 SCAN_LIMIT_BYTES = 16 << 20
 
-_BOMS = (b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")
 # Two or more ASCII characters encoded as UTF-16 or UTF-32.
 _WIDE_TEXT = re.compile(rb"(?:[\t\r\n -~]\0(?:\0\0)?){2,1000}")
 _CONTROL_TO_LINE_END = bytes(
@@ -25,8 +25,7 @@ def salvage_ini(path: str) -> IniDocument:
     """
     with open_with_retries(path) as file:
         raw, _ = read_limited(file, SCAN_LIMIT_BYTES)
+    raw = raw.removeprefix(detect_encoding(raw).bom)
     raw = _WIDE_TEXT.sub(lambda text: text[0].replace(b"\0", b""), raw)
-    for bom in _BOMS:
-        raw = raw.removeprefix(bom)
     raw = raw.translate(_CONTROL_TO_LINE_END)
     return IniDocument(raw=raw, encoding="8-bit", path=path, text=raw.decode("latin-1"))

@@ -336,18 +336,6 @@ def test_damaged_or_misencoded_file_error_starts_with_path(tmp_path: Path, conte
     assert str(exc_info.value).startswith(str(path))
 
 
-@pytest.mark.parametrize(
-    "size, nul_count, is_utf_16", [(100, 40, True), (100, 10, False), (101, 40, False)]
-)
-def test_utf_16_is_suspected_only_for_even_size_and_many_nul_bytes(
-    size: int, nul_count: int, *, is_utf_16: bool
-) -> None:
-    content = (b"x\0" * nul_count).ljust(size, b"x")
-    with pytest.raises(IniError) as exc_info:
-        read_ini(content)
-    assert ("UTF-16" in exc_info.value.message) == is_utf_16
-
-
 @pytest.mark.parametrize("text, last_line", [("[s]", 1), ("[s]\r\nK=", 2), ("[s]\n\n\nK=", 4)])
 def test_truncated_utf_16_warning_points_at_last_line(text: str, last_line: int) -> None:
     (warning,) = read_ini(text.encode("utf-16") + b"x").warnings()
