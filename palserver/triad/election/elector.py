@@ -84,6 +84,7 @@ class MasterElector:
         # The start times of the delays that precede an election.
         self._eligible_since = NEVER
         self._repair_needed_since = NEVER
+        self._has_restarted_head_start = False
 
     @property
     def is_master(self) -> bool:
@@ -121,9 +122,10 @@ class MasterElector:
 
     def update_cluster_state(self, cluster: ClusterState) -> None:
         """Record the latest state from etcd, and step down if this server may no longer serve."""
-        has_peer_returned = cluster.other_candidate and not self.cluster.other_candidate
-        if has_peer_returned and self.outdated_license.is_giving_way:
-            self._eligible_since = NEVER  # A restarted peer needs a whole head start.
+        if cluster.master:
+            self._has_restarted_head_start = False
+        elif cluster.other_candidate and not self.cluster.other_candidate:
+            self._restart_head_start()
         self.cluster = cluster
         self.lease_valid_until = self.session.valid_until
         needs_repair = cluster.is_etcd_missing_data
@@ -133,6 +135,16 @@ class MasterElector:
             self._repair_needed_since = NEVER
         if self._must_step_down(has_lost_data=needs_repair):
             self.step_down()
+
+    def _restart_head_start(self) -> None:
+        """Give a restarted peer a whole head start, if this server gives way to it.
+
+        This happens once while there is no master, or a peer in a crash loop would prevent one.
+        """
+        is_waiting = self.outdated_license.is_giving_way and self._eligible_since != NEVER
+        if is_waiting and not self._has_restarted_head_start:
+            self._has_restarted_head_start = True
+            self._eligible_since = NEVER
 
     def _must_step_down(self, *, has_lost_data: bool) -> bool:
         """Whether this server must stop serving clients, if it is master.

@@ -360,3 +360,25 @@ def test_failed_repair_raises_in_next_poll(repairer):
 def test_close_cancels_repair(repairer):
     repairer.elector.close()
     assert repairer.replica.repair_result.cancelled()
+
+
+def rejoin_every_2_5_s(server, times):
+    """Let the other candidate leave and return. Return whether ``server`` became master."""
+    for _ in range(times):
+        for peers, after_s in ([C], 2), ([B, C], 0.5):
+            server.peers = peers
+            if server.poll(after_s):
+                return True
+    return False
+
+
+def test_server_that_gives_way_restarts_head_start_once_per_election(etcd):
+    server = Candidate(etcd, A, B, C)
+    server.elector.outdated_license.is_giving_way = True
+    for _ in range(2):
+        assert not server.poll()
+        assert not rejoin_every_2_5_s(server, 2)
+        assert server.poll(0.5)
+        assert server.poll()
+        etcd.run(server.session.release_master_key())
+        server.request_term()
