@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from palserver.licensing.rules.option_rules import OptionsFileRuleIndex
-from palserver.model.license_lines import PoolLicenseLine, covers_version
+from palserver.model.license_lines import PoolLicenseLine, covers_version, format_expiry_date
 from palserver.model.node_config import NodeConfig
 from palserver.model.problems import ApiResponse, problem_response
 from palserver.model.requests import Checkout
@@ -132,6 +132,24 @@ def can_take_over(request: Checkout, held: SeatGrant) -> bool:
     count_fits = held.count == request.count if wants_to_borrow else held.count >= request.count
     # A borrowed seat outlives the process that requested it, so only compare the user and host.
     return count_fits and is_same_user_and_host(request, held)
+
+
+def check_extension(
+    request: Checkout, held: SeatGrant, lines: Iterable[PoolLicenseLine]
+) -> ApiResponse | None:
+    """Return an error if the seats' license ``lines`` end before the borrow period of ``held``.
+
+    A client that verifies signatures ends a seat with the license that signed its latest grant, so
+    such an extension would shorten the period.
+    """
+    license_expiry = min((line.until_s for line in lines), default=NEVER)
+    if license_expiry >= held.borrowed_until:
+        return None
+    detail = (
+        f"The borrowed seat cannot be extended: the license for {request.feature!r} now expires"
+        f" on {format_expiry_date(license_expiry)}, before the seat does."
+    )
+    return problem_response("not-borrowable", detail, feature=request.feature)
 
 
 def is_same_user_and_host(request: Checkout, held: SeatGrant) -> bool:

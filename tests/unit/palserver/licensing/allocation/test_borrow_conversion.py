@@ -513,3 +513,23 @@ def test_shared_seat_has_its_usual_group_name_only_while_not_borrowed():
     for old_id, new_id, for_s in [("held", "a", 60), ("a", "b", 90), ("b", "lease", 0)]:
         assert master.checkout(new_id, replaces=old_id, for_s=for_s) == 201
         assert (master.table.first_seat("guest").grant.group == usual_name) == (for_s == 0)
+
+
+@pytest.mark.parametrize("for_s", [1, 9 * DAY_S])
+@pytest.mark.parametrize("lines", [pool_lines, suite_lines])
+def test_extension_under_license_that_ends_before_seat_is_denied(lines, for_s):
+    master = DispatcherHarness(lines("1 permanent 1 BORROW"))
+    master.checkout("held", for_s=5 * DAY_S)
+    master.reread(lines("1 2-jan-2030 1 BORROW"))
+    assert master.checkout("loan", replaces="held", for_s=for_s) == "not-borrowable"
+    assert "expires on 2030-01-02" in master.last_response["detail"]
+    assert master.table.first_seat("held").grant.borrowed_until == START_S + 5 * DAY_S
+
+
+@pytest.mark.parametrize("last_day, end", [(5, "2030-01-06"), (6, "2030-01-07")])
+def test_shorter_license_that_covers_seat_caps_its_extension(last_day, end):
+    master = make_pool("1 permanent 1 BORROW")
+    master.checkout("held", for_s=5 * DAY_S)
+    master.reread(pool_lines(f"1 {last_day}-jan-2030 1 BORROW"))
+    assert convert_to_borrow(master, "loan", replaces="held", for_s=9 * DAY_S) == (201, "held")
+    assert master.last_response["borrowed_until"].startswith(end)
