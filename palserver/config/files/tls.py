@@ -78,13 +78,17 @@ class ReloadableSSLContext(ssl.SSLContext):
     """A client TLS context whose certificate can be replaced while an event loop uses it.
 
     New connections are delegated to ``current``. Assign a new context to replace the certificate.
+    ``latest_connections`` has the newest connection to each host name.
     """
 
     current: ssl.SSLContext
+    latest_connections: dict[str, ssl.SSLObject]
 
     def wrap_bio(self, *arguments: Any, **keywords: Any) -> ssl.SSLObject:
         """Delegate a new connection to ``current``. Called by asyncio."""
-        return self.current.wrap_bio(*arguments, **keywords)
+        connection = self.current.wrap_bio(*arguments, **keywords)
+        self.latest_connections[connection.server_hostname or ""] = connection
+        return connection
 
 
 def create_system_trust_context() -> ssl.SSLContext:
@@ -141,6 +145,15 @@ def find_ca_expiry_s(chain: Sequence[x509.Certificate], context: ssl.SSLContext)
         expiry_s = min(expiry_s, latest.not_valid_after_utc.timestamp())
         issuers = _list_issuers(latest, trusted)
     return expiry_s
+
+
+def find_last_ca_expiry_s(context: ssl.SSLContext) -> float:
+    """Return when the last CA in ``context`` expires, after which it verifies nothing."""
+    # Let OpenSSL read the dates, because cryptography rejects or warns about some CAs.
+    with suppress(ValueError, ssl.SSLError):
+        dates = [str(ca["notAfter"]) for ca in context.get_ca_certs()]
+        return max(map(ssl.cert_time_to_seconds, dates), default=NEVER)
+    return NEVER
 
 
 def _list_issuers(certificate: x509.Certificate, ders: Sequence[bytes]) -> list[x509.Certificate]:

@@ -7,6 +7,7 @@ health.py            diagnose etcd problems, and reclaim space when it is full
 advice.py            fixes to suggest when etcd is unavailable
 versions.py          version compatibility and upgrade advice
 tls_probe.py         diagnose certificate mismatches between members
+ca_monitor.py        warn before the CA that verifies etcd expires
 member_config.py     the members' names, ports and settings
 certificates.py      generate a CA and member certificates as files
 key_certificates.py  derive member certificates from the servers' signing keys

@@ -155,3 +155,28 @@ def test_expired_etcd_certificate_is_reported_and_replaced_by_reread(triad, tmp_
             node.run_command("reread")
         assert triad.checkout().status == 201
         assert "etcd certificate" not in primary.warnings()
+
+
+def test_expiry_of_ca_that_verifies_etcd_is_reported(triad, tmp_path, monkeypatch):
+    """The CA file also has a long-lived CA, so only etcd's certificate tells which one counts."""
+    port, *_ = (free_port() for _ in range(6))
+    node = triad.primary
+    list(certificates.write_missing_certificates(tmp_path / "other", []))
+    monkeypatch.setattr(certificates, "LIFETIME", timedelta(days=3))
+    list(certificates.write_missing_certificates(node.directory, []))
+    run_palserver("etcd-certificates", "--license", node.license_file, node.directory)
+    bundle = tmp_path / "bundle.pem"
+    authorities = (path / "etcd-ca.pem" for path in (tmp_path / "other", node.directory))
+    bundle.write_text("".join(path.read_text() for path in authorities))
+
+    flags = "--node", node.role, "--port", port, "--data-dir", tmp_path / "data"
+    result = run_palserver("etcd-config", "--license", node.license_file, *flags)
+    member = RestartableProcess([ETCD, "--config-file", "etcd.yaml"], tmp_path / node.role)
+    (member.directory / "etcd.yaml").write_text(result.stdout)
+    with ExitStack() as stack:
+        stack.callback(member.kill)
+        member.restart()
+        node.command += shlex.split(result.stderr.partition("palserver run")[2])[2:]
+        node.command += ["--etcd-ca", bundle]
+        node.restart()
+        wait_until(lambda: "etcd CA certificate expires" in node.warnings(), "the warning")

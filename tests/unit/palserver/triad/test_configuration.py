@@ -3,6 +3,7 @@
 import asyncio
 import ssl
 import sys
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
@@ -16,6 +17,7 @@ from palclient.issuing import PublisherKey
 from palserver.config.settings import DEFAULT_TTL_S, Settings
 from palserver.triad import configuration
 from palserver.triad.configuration import _read_login
+from palserver.triad.etcd.ca_monitor import EtcdCaMonitor
 from palserver.triad.etcd.certificates import (
     PEM,
     build_subject,
@@ -54,6 +56,7 @@ def test_malformed_login_file_is_rejected_without_leaking_password(tmp_path, con
 HOSTS = ["127.0.0.3", "127.0.0.2", "127.0.0.1"]
 HTTP_URL = "http://127.0.0.1:2379"
 HTTPS_URL = "https://127.0.0.1:2379"
+EXTERNAL = {"etcd": HTTPS_URL}
 MANAGED = {"etcd": None, "with_etcd": True, "etcd_program": sys.executable}
 
 
@@ -267,6 +270,55 @@ def test_expiry_warning_covers_root_and_intermediate_ca(list_ca_warnings):
     assert list_ca_warnings(root.issue(3), issuer, intermediates=issuer.issue(900)) == warnings
     assert list_ca_warnings(root.issue(3) + issuer.issue(900), issuer) == warnings
     assert list_ca_warnings(root.issue(900) + issuer.issue(3), issuer) == warnings
+
+
+def test_expiry_warning_covers_ca_that_did_not_issue_client_certificate(list_ca_warnings):
+    warnings = list_ca_warnings(Identity("etcd").issue(3), Identity("clients"), settings=EXTERNAL)
+    assert warnings == ["The etcd CA certificate expires on 2040-06-18"]
+
+
+@pytest.mark.parametrize("days, count", [([3], 1), ([-3], 1), ([3, 900], 0)])
+def test_expiry_warning_covers_ca_without_client_certificate(load, tmp_path, days, count):
+    ca = tmp_path / "ca.pem"
+    ca.write_bytes(b"".join(map(Identity("CA").issue, days)))
+    alerts = load(**EXTERNAL, etcd_ca=ca).alerts_at(NOW.timestamp())
+    assert sum("etcd CA" in alert.text for alert in alerts) == count
+
+
+def receive_certificates(tls, chain_file):
+    """Begin a handshake in memory, until ``tls`` has seen the server's certificates."""
+    to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
+    server_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server_context.load_cert_chain(chain_file)
+    client = tls.wrap_bio(to_client, to_server, server_hostname="lic1")
+    server = server_context.wrap_bio(to_server, to_client, server_side=True)
+    for side in (client, server, client):
+        with suppress(ssl.SSLError):
+            side.do_handshake()
+
+
+@pytest.mark.parametrize("etcd_days, other_days, count", [(3, 900, 1), (900, 3, 0)])
+def test_monitor_warns_about_ca_that_members_present(load, tmp_path, etcd_days, other_days, count):
+    root = Identity("root")
+    issuer = Identity("intermediate", root)
+    member = Identity("member", issuer)
+    chain_file = tmp_path / "member.pem"
+    chain_file.write_bytes(member.issue(900) + issuer.issue(900) + private_pem(member.key))
+    ca = tmp_path / "ca.pem"
+    ca.write_bytes(Identity("other").issue(other_days) + root.issue(etcd_days))
+    tls = load(**EXTERNAL, etcd_ca=ca).etcd_tls
+    monitor = EtcdCaMonitor(tls)
+    period = NOW.timestamp(), timedelta(days=30).total_seconds()
+    assert list(monitor.alerts(*period)) == []
+
+    receive_certificates(tls, chain_file)
+    assert len(list(monitor.alerts(*period))) == count
+    tls.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_hostname="lic1")
+    assert len(list(monitor.alerts(*period))) == count
+
+    ca.write_bytes(root.issue(900))
+    tls.current = load(**EXTERNAL, etcd_ca=ca).etcd_tls.current
+    assert list(monitor.alerts(*period)) == []
 
 
 def test_ca_file_in_openssl_trusted_format_is_accepted(list_ca_warnings):
