@@ -74,8 +74,11 @@ def iter_unlicensed_leases(
 
     Borrowed seats are exempt, as are leases that fit on the feature's remaining license lines. For
     example, if 4 leases use an expired line and another line has 3 seats, only one is revoked.
+
+    A triad goes by the expiry stored with each lease, because its master may have missed a renewal.
     """
     cutoff = wall_s - grace_s
+    is_triad = len(config.triad) > 1
     revoked_seats: dict[str, int] = {}
     for checkout_id in dict.fromkeys(ids):
         seat = table.first_seat(checkout_id)
@@ -84,8 +87,10 @@ def iter_unlicensed_leases(
         grant = require_grant(seat)
         feature = get_feature(seat)
         lines = config.lines.get(feature, ())
-        latest_expiry = max([line.until_s for line in lines], default=NEVER)
-        if min(grant.license_expires_at, latest_expiry) > cutoff:
+        expiry = grant.license_expires_at
+        if not is_triad:
+            expiry = min(expiry, max([line.until_s for line in lines], default=NEVER))
+        if expiry > cutoff:
             continue  # Still licensed, or within the grace period.
         valid_lines = [line for line in lines if line.from_s <= wall_s and line.until_s > cutoff]
         capacity = count_seats(all_spans(valid_lines))

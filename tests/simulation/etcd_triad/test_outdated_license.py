@@ -305,6 +305,23 @@ def test_primary_with_any_valid_line_takes_over(triad, edit):
     assert triad.states() == HEALTHY_STATES
 
 
+def test_partly_expired_primary_renews_lease_of_renewed_feature(triad):
+    holder = add_holder(triad)
+    restart_primary(triad, license_text(triad, EXPIRED) + feature_line("VIEWER", "permanent 1"))
+    triad.advance(RENEWAL_INTERVAL_S)
+    assert triad.new_masters == ["primary"]
+    assert holder.valid_seats() == 1
+    assert triad.lost_leases == []
+
+
+def test_reread_of_expired_license_does_not_claim_that_holders_lose_seats(triad):
+    add_holder(triad)
+    triad.primary.install_license(license_text(triad, EXPIRED))
+    task = triad.primary.run_admin_command("reread", preview=True)
+    run_until(triad.world, task.done)
+    assert f"could no longer check out {FEATURE}" in task.result()["problems"][0]
+
+
 def test_primary_takes_over_if_both_licenses_differ_and_have_expired(triad):
     reread(triad, dict.fromkeys(triad.history.nodes, license_text(triad, "31-jan-2023")))
     triad.advance(5)

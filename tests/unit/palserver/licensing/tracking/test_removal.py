@@ -1,5 +1,7 @@
 """Revoking checkouts at the administrator's request, or after their license expires."""
 
+from dataclasses import replace
+
 import pytest
 
 from tests.support.simulated.dispatcher import DAY_S, DispatcherHarness
@@ -172,3 +174,15 @@ def test_expired_line_spares_each_lease_that_any_remaining_line_covers():
     master.checkout("too new", version="3")
     master.advance(2 * DAY_S)
     assert master.renew("covered", "too new") == ["covered"]
+
+
+@pytest.mark.parametrize("servers, renewed", [(1, []), (3, ["a"])])
+def test_only_triad_trusts_stored_expiry_over_expired_license(servers, renewed):
+    master = make_pool("1 5-jan-2030 1", ttl_s=9 * DAY_S, grace_s=DAY_S)
+    master.checkout("a")
+    master.reread(pool_lines("1 1-jan-2029 1"))
+    master.config = replace(master.config, triad=("27000@lic1",) * servers)
+    master.restart()
+    assert master.renew("a") == renewed
+    master.advance(6 * DAY_S)
+    assert master.renew("a") == []
