@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import shlex
+from pathlib import Path
+
 import pytest
 
 from palclient import cli
+from palclient.issuing import PublisherKey
 
 TRIAD_LICENSE_OPTIONS = [
     "--servers",
@@ -28,3 +32,24 @@ def run_license(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[in
     exit_code = cli.main(["license", *arguments])
     captured = capsys.readouterr()
     return exit_code, captured.out, captured.err
+
+
+class OrderDesk:
+    """A publisher who issues one customer's orders into ``directory``, starting with 1.lic."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.key = PublisherKey.generate()
+        self.key_path = directory / "publisher.pem"
+        self.key.save(self.key_path)
+        self.orders: list[Path] = []
+
+    def issue(self, flags: str, *, like: str | Path | None = "latest") -> Path:
+        """Run ``license new``, by default with ``--like`` the latest order. Return the new file."""
+        path = self.directory / f"{len(self.orders) + 1}.lic"
+        arguments = ["license", "new", str(path), "--sign", str(self.key_path), *shlex.split(flags)]
+        if like:
+            arguments += ["--like", str(self.orders[-1] if like == "latest" else like)]
+        assert cli.main(arguments) == 0
+        self.orders.append(path)
+        return path

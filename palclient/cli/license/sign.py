@@ -15,6 +15,7 @@ from palclient.errors import ConfigError, explain
 from palclient.issuing import PublisherKey, sign_template
 from palclient.licenses.file.lexer import read_decoded
 from palclient.licenses.file.reader import read_license_file, read_license_text
+from palclient.licenses.file.signing import check_key_path
 from palclient.licenses.validation import validate_files
 from palclient.text.decoding import make_line_error, reinterpret_as_cp1252
 from palclient.text.diagnostics import DiagnosticLog
@@ -37,12 +38,28 @@ def run(options: argparse.Namespace) -> int:
     Raises:
         ConfigError: the key is missing, the license has errors, or the file cannot be written.
     """
-    key = PublisherKey.load(options.key)
+    key = load_key(options.key)
     template, read_warnings = _read_template(options.template)
     text, signing_warnings = sign_template(template, key, name=options.template)
     write_license(options.file, text)
     report_written(options.file, key, [*read_warnings, *signing_warnings])
     return ExitCode.OK
+
+
+def load_key(path: str) -> PublisherKey:
+    """Load the publisher's key. A missing file is an error, since its name may be mistyped."""
+    check_key_path(path)
+    try:
+        return PublisherKey.load(path)
+    except ConfigError as error:
+        if not isinstance(error.__cause__, FileNotFoundError):
+            raise
+        raise ConfigError(
+            error.message,
+            path=path,
+            advice="Check the file name. If you have no key yet, create one with `palclient license"
+            " keygen FILE`. Applications that were shipped with another key reject its licenses.",
+        ) from error
 
 
 def _read_template(path: str) -> tuple[str, list[str]]:

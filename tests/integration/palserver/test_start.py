@@ -37,7 +37,8 @@ def write_signed_license(server):
     )
     server.license_file.unlink()
     assert cli.main(["license", "keygen", server_key_file]) == 0
-    # License three seats of F for this server. --key creates the publisher's key file.
+    assert cli.main(["license", "keygen", publisher_key_file]) == 0
+    # License three seats of F for this server.
     flags = f"--servers {server.servername} --hostids ANY --feature F=3 --server-keys".split()
     server_public_key = read_key(server_key_file).public.hex()
     assert (

@@ -23,7 +23,6 @@ pytestmark = needs_linux("the cifs client")
     "main, command",
     [
         (palclient, "license keygen a.key --json"),
-        (palclient, "license new a.lic --key a.key --vendor acme --feature F --trial-days 9"),
         (palserver, "init server --name localhost"),
         (palserver, "etcd-certificates --license triad.lic certificates"),
     ],

@@ -96,12 +96,12 @@ def read_borrow_limit_s(guide_runner):
 
 
 def assert_every_reread_serves_purchased_seats(totals_after_rereads):
-    """Assert that the server has the customer's seats after each of the guide's three rereads.
+    """Assert that the server has the customer's seats after each of the guide's rereads.
 
-    The first loads orders for seven seats of SKETCH and one of RENDER. The version upgrade and the
-    new signing key that follow must not change these totals.
+    The added seats, the renewal and the upgrade give the same totals, although all earlier files
+    stay in place. The reduction and the new signing key follow.
     """
-    assert totals_after_rereads == [{"SKETCH": 7, "RENDER": 1}] * 3
+    assert totals_after_rereads == [{"SKETCH": 7, "RENDER": 1}] * 3 + [{"SKETCH": 4}] * 2
 
 
 def assert_only_trial_extension_is_trial(guide_runner):

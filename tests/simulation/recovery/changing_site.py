@@ -21,7 +21,7 @@ from pathlib import Path
 import trustme
 
 from palclient import ConfigError, find_servername
-from palclient.issuing import Feature, PublisherKey, Server, format_license
+from palclient.issuing import Feature, Order, PublisherKey, Server, format_license
 from palclient.licenses.computer import computer_id
 from palclient.licenses.file.text_signing import sign_license
 
@@ -64,7 +64,7 @@ def format_response(status, content_type, body, headers=()):
 
 def _issue_license(publisher, **fields):
     """Return a signed license. Unlike ``issue_license``, this accepts a past expiry date."""
-    return sign_license(format_license(None, **fields), publisher._pair)
+    return sign_license(format_license(Order(issued=None), **fields), publisher._pair)
 
 
 @cache

@@ -131,6 +131,8 @@ def issue_license(hosts, names, start_command):
             publisher.directory / f"request-{name_in_guide}.json",
         )
     (publisher.directory / "license.dat").unlink(missing_ok=True)
+    if not (publisher.directory / "publisher.pem").exists():
+        publisher.run("palclient license keygen publisher.pem")
     publisher.run(script)
     if start_command != INSTALL_SERVICE:
         publisher.run(guide_block("etcd-certificates").text)

@@ -181,14 +181,11 @@ def workdir(tmp_path, monkeypatch):
 LICENSE_NEW_COMMAND = "license new out.dat --request request.json --feature CAM=5"
 
 
-def test_failed_license_new_leaves_no_generated_key(workdir, capsys):
-    """The command generates a missing key file. A retry would silently sign with that wrong key."""
-    # Both commands fail because the output file exists.
-    (workdir / "out.dat").write_text("the first order")
-    assert cli.main(f"{LICENSE_NEW_COMMAND} --key key.pem".split()) == 2
-    assert cli.main(f"{LICENSE_NEW_COMMAND} --key typo.pem".split()) == 2
-    assert [path.name for path in workdir.glob("*.pem")] == ["key.pem"]
-    assert "a new key was created" not in capsys.readouterr().err
+def test_license_new_rejects_missing_key_file(workdir, capsys):
+    """Applications would reject a license that a new key has signed."""
+    assert cli.main(f"{LICENSE_NEW_COMMAND} --sign typo.pem".split()) == 2
+    assert "palclient license keygen" in capsys.readouterr().err
+    assert {path.name for path in workdir.iterdir()} == {"key.pem", "request.json"}
 
 
 @pytest.mark.usefixtures("workdir")
@@ -241,7 +238,7 @@ def test_license_new_rejects_different_values_of_single_option(
 
 
 def test_license_new_rejects_seat_count_above_limit(workdir, capsys):
-    assert cli.main(f"{LICENSE_NEW_COMMAND} --feature BIG=99999999 --key new.pem".split()) == 2
+    assert cli.main(f"{LICENSE_NEW_COMMAND} --feature BIG=99999999 --key key.pem".split()) == 2
     assert "10,000,000" in capsys.readouterr().err
     assert sorted(path.name for path in workdir.iterdir()) == ["key.pem", "request.json"]
 
@@ -371,10 +368,60 @@ def test_non_unique_hostid_in_request_is_accepted_with_warning(workdir, capsys, 
     assert capsys.readouterr().err.count("many machines") == 1
 
 
-def test_node_locked_license_for_localhost_warns_at_call_site():
+@pytest.mark.parametrize("hostid", [None, "HOSTNAME=localhost", "005056c00008"])
+def test_missing_or_shared_hostid_is_rejected_unless_all_features_are_trials(hostid):
+    features = [Feature("CAM", trial_days=9), Feature("FEA", expires=date(2090, 1, 1))]
+    with pytest.raises(ConfigError, match=r"would work on (every computer|all of them)"):
+        make_license(servers=None, hostid=hostid, features=features)
+
+
+@pytest.mark.parametrize(
+    "terms, arguments", [({"trial_days": 9}, {"hostid": None}), ({"expires": date(2090, 1, 1)}, {})]
+)
+def test_trial_without_hostid_runs_on_any_computer(terms, arguments):
+    text = make_license(servers=None, features=[Feature("CAM", **terms)], **arguments)
+    assert read_verified_features(text.encode())[0].hostid == "DEMO"
+
+
+def test_floating_license_accepts_hostid_none():
+    assert make_license(hostid=None) == make_license()
+
+
+def test_trial_for_localhost_warns_at_call_site():
+    features = [Feature("CAM", trial_days=9)]
     with pytest.warns(UserWarning, match="many machines") as caught:
-        make_license(servers=None, hostid="HOSTNAME=localhost", features=[Feature("CAM")])
+        make_license(servers=None, hostid="HOSTNAME=localhost", features=features)
     assert caught[0].filename == __file__
+
+
+def test_replacement_that_starts_later_keeps_its_issue_date():
+    """With only START, it would also end the orders that are issued while it waits."""
+    features = [Feature("CAM", seats=5, starts=date(2090, 1, 1))]
+    text = make_license(features=features, replace=True, drop=["FEA"], issued=date(2089, 12, 1))
+    [line] = read_verified_features(text.encode())
+    assert line.issued == date(2089, 12, 1)
+    assert line.attribute("SUPERSEDE") == "CAM FEA"
+
+
+REPLACE = {"replace": True, "issued": date(2030, 1, 1)}
+
+
+@pytest.mark.parametrize(
+    "arguments, message",
+    [
+        ({"replace": True}, "requires issued"),
+        ({"drop": ["FEA"]}, "drop requires replace"),
+        ({"issued": "2030-01-01"}, "must be a datetime.date"),
+        (REPLACE | {"add": True}, "mutually exclusive"),
+        (REPLACE | {"drop": "FEA"}, "list of feature names"),
+        (REPLACE | {"drop": ["CAM"]}, "both licensed and dropped"),
+        (REPLACE | {"drop": ['A" OVERDRAFT="9']}, "must be a name"),
+        (REPLACE | {"servers": None, "features": [Feature("CAM", trial_days=9)]}, "with servers"),
+    ],
+)
+def test_invalid_replacement_is_rejected(arguments, message):
+    with pytest.raises(ConfigError, match=message):
+        make_license(**arguments)
 
 
 def test_oversized_hostid_is_rejected_with_short_message():

@@ -22,6 +22,7 @@ def working_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 @pytest.fixture
 def license_dat(working_directory: Path, capsys: pytest.CaptureFixture[str]) -> Path:
     """Create a triad's license.dat, signed with key.pem: 5 seats of RISK_IND80 until 2030-12-31."""
+    PublisherKey.generate().save("key.pem")
     exit_code, out, _ = run_license(
         capsys, "new", "license.dat", *TRIAD_LICENSE_OPTIONS, "--key", "key.pem"
     )

@@ -61,11 +61,10 @@ def test_new_license_is_signed_and_passes_lint(
     assert err == ""
 
 
-def test_new_creates_private_key_file_and_reuses_it(
+def test_new_signs_with_given_key_or_temporary_key(
     license_dat: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The fixture has created license.dat and key.pem with the same options."""
-    assert os.name == "nt" or Path("key.pem").stat().st_mode & 0o777 == 0o600
     assert (
         run_license(capsys, "new", "other.dat", *TRIAD_LICENSE_OPTIONS, "--key", "key.pem")[0] == 0
     )
@@ -103,7 +102,7 @@ def test_new_does_not_overwrite_existing_file(
         (["--vendor", "a b"], "Invalid version"),
     ],
 )
-def test_new_with_invalid_option_writes_neither_license_nor_key(
+def test_new_with_invalid_option_writes_no_file(
     invalid_option: list[str],
     message: str,
     working_directory: Path,
@@ -113,26 +112,21 @@ def test_new_with_invalid_option_writes_neither_license_nor_key(
     if invalid_option[0] in options:
         position = options.index(invalid_option[0])
         del options[position : position + 2]
-    exit_code, _, err = run_license(
-        capsys, "new", "license.dat", *options, *invalid_option, "--key", "key.pem"
-    )
+    exit_code, _, err = run_license(capsys, "new", "license.dat", *options, *invalid_option)
     assert exit_code == 2  # ExitCode.USAGE
     assert message in err
     assert not list(working_directory.iterdir())
 
 
-def test_new_warns_about_generated_key_and_past_expiry(tmp_path, monkeypatch, capsys):
-    """Either may be a mistake that only the customer would notice."""
-    monkeypatch.chdir(tmp_path)
-    command = "license new --servers 27000@a --hostids ANY --feature F=1 --sign key.pem".split()
-    stderr_by_run = []
-    for arguments in (["a.dat"], ["b.dat"], ["c.dat", "--expires", "2020-01-01"]):
-        assert cli.main([*command, *arguments]) == 0
-        stderr_by_run.append(capsys.readouterr().err)
-    assert "key.pem did not exist" in stderr_by_run[0]
-    # The second run reuses the key, so it prints only the summary.
-    assert stderr_by_run[1] == "F 1.0: 1 seat, permanent\n"
-    assert "expired on 2020-01-01" in stderr_by_run[2]
+def test_new_warns_about_past_expiry(license_command):
+    """It may be a mistake that only the customer would notice."""
+    command = "new a.lic --servers 27000@a --hostids ANY --feature F=1 --expires 2020-01-01"
+    assert "expired on 2020-01-01" in license_command(f"{command} --key key.pem").err
+
+
+def test_keygen_creates_private_file(license_command):
+    license_command("keygen new.pem")
+    assert os.name == "nt" or Path("new.pem").stat().st_mode & 0o777 == 0o600
 
 
 def test_new_prints_summary_of_license(license_command):
@@ -174,6 +168,8 @@ def test_reissued_trial_restarts_only_with_new_trial_id(local_license, run_licen
             "--feature CAM --trial-days 9 --heartbeat-interval 0",
             "combined with --heartbeat-interval",
         ),
+        ("--feature CAM --trial-days 9 --replace", "combined with --replace"),
+        ("--feature CAM --trial-days 9 --like a.lic", "combined with --like"),
         ("--feature CAM --trial-days 9 --borrow 5", "combined with --borrow"),
         ("--feature CAM --trial-days 9 --trial-id a/b", "trial_id must be a name"),
     ],
