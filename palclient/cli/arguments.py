@@ -15,6 +15,7 @@ from palclient.secrecy import hide_secrets
 
 _MAX_SECONDS = 3600
 _ANY_FLAG = "*"
+_CONFLICT_ADVICE = "conflict_advice"  # The parser default that maps flags to their advice.
 UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
 
 
@@ -52,8 +53,8 @@ def forbid_conflicts(parser: argparse.ArgumentParser, advice: str, flag: str = _
 
     Otherwise, the last value is used, with a warning. The error ends with ``advice``.
     """
-    advice_by_flag = parser.get_default("conflict_advice") or {}
-    parser.set_defaults(conflict_advice={**advice_by_flag, flag: advice})
+    advice_by_flag = parser.get_default(_CONFLICT_ADVICE) or {}
+    parser.set_defaults(**{_CONFLICT_ADVICE: {**advice_by_flag, flag: advice}})
 
 
 def parse_arguments(parser: argparse.ArgumentParser, argv: list[str]) -> argparse.Namespace:
@@ -71,7 +72,7 @@ def parse_arguments(parser: argparse.ArgumentParser, argv: list[str]) -> argpars
             command_parser = getattr(options, "parser", parser)
             if unknown:
                 command_parser.error(f"unrecognized arguments: {' '.join(unknown)}")
-            advice_by_flag = getattr(options, "conflict_advice", {})
+            advice_by_flag = getattr(options, _CONFLICT_ADVICE, {})
             for flag in repeated_flags.list_conflicts():
                 if advice := advice_by_flag.get(flag) or advice_by_flag.get(_ANY_FLAG):
                     command_parser.error(f"{flag} was given different values. {advice}")
