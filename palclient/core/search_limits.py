@@ -43,6 +43,12 @@ class SearchLimits:
         self._nodes = nodes
         self._attempts = attempts
 
+    @property
+    def silent_at(self) -> float:
+        """When every working node has had a fair chance to respond."""
+        timeout_s = self.deadline - self.started_at
+        return self.started_at + min(NO_RESPONSE_THRESHOLD_S, timeout_s / MIN_STAGGERED_STARTS)
+
     def should_stop(self, now: float) -> bool:
         """Return whether to report a failure, even if attempts remain."""
         return self._is_denied or now >= self._hard_deadline or self._has_config_changed(now)
@@ -86,10 +92,7 @@ class SearchLimits:
 
         Checks start immediately if every node has failed, and otherwise after a short delay.
         """
-        if self._nodes.have_all_failed:
-            return self.started_at
-        timeout_s = self.deadline - self.started_at
-        return self.started_at + min(NO_RESPONSE_THRESHOLD_S, timeout_s / MIN_STAGGERED_STARTS)
+        return self.started_at if self._nodes.have_all_failed else self.silent_at
 
     def _has_config_changed(self, now: float) -> bool:
         """Return whether a configuration change has made this search obsolete.

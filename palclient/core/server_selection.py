@@ -23,6 +23,8 @@ turn, after a hint, and as a long poll.
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from palclient.core.attempt_log import RequestAttempt
 from palclient.core.attempt_schedule import NodeRetrySchedule
 from palclient.core.attempt_tracker import AttemptTracker
@@ -42,6 +44,7 @@ from palclient.core.long_poll import choose_long_poll, should_long_poll_again
 from palclient.core.node_table import NodeTable
 from palclient.core.protocol import (
     INVALID_REQUEST,
+    CheckoutRequest,
     ErrorReply,
     LongPoll,
     Reply,
@@ -136,11 +139,16 @@ class MasterSearch:
         if self._is_pass_complete and (node := self.relay.extend_single_pass()) is not None:
             self.schedule.add_attempt(node, now)
         is_exhausted = self._is_pass_complete and not self.rollback.is_polling
-        if is_exhausted or self.limits.should_stop(now):
-            return self.summary.build_result(
-                self.attempts, now, is_rollback_pending=self.rollback.has_seen_majority
-            )
-        return None
+        # A silent node must not use up the time that the next edition needs.
+        is_tentative = isinstance(self.request, CheckoutRequest) and self.request.is_tentative
+        is_edition_missing = is_tentative and self.nodes.is_edition_missing
+        skips_edition = is_edition_missing and now >= self.limits.silent_at
+        if not (is_exhausted or skips_edition or self.limits.should_stop(now)):
+            return None
+        result = self.summary.build_result(
+            self.attempts, now, is_rollback_pending=self.rollback.has_seen_majority
+        )
+        return replace(result, is_feature_missing=True) if is_edition_missing else result
 
     def last_step(self, now: float) -> FlowStep:
         """Return the step that cancels the remaining requests, once there is a result."""
@@ -213,8 +221,9 @@ class MasterSearch:
         self, attempt: RequestAttempt, event: HttpResponse | RequestFailure
     ) -> MasterResponse | None:
         """Process a completed request; return the response if it came from the current master."""
-        is_feature_missing = isinstance(event, RequestFailure) and event.is_feature_missing
-        self.nodes[attempt.pending.node].is_feature_missing = is_feature_missing
+        state = self.nodes[attempt.pending.node]
+        state.is_feature_missing = isinstance(event, RequestFailure) and event.is_feature_missing
+        state.is_master_denial = isinstance(event, RequestFailure) and event.is_master_denial
         if isinstance(event, HttpResponse):
             try:
                 reply = decode(attempt.request, event)

@@ -1,5 +1,6 @@
 """How the search for the master reacts to one response, failure or timer at a time."""
 
+from dataclasses import replace
 from math import inf
 from unittest.mock import Mock
 
@@ -16,6 +17,7 @@ from palclient.core.search_limits import (
     NO_RESPONSE_THRESHOLD_S,
 )
 from tests.support.simulated.manual_search import (
+    CHECKOUT,
     ELECTING,
     GRANT,
     PRIMARY,
@@ -212,6 +214,26 @@ def test_search_stops_if_most_nodes_have_no_license_for_feature(unlicensed_count
     result = search.run_to_deadline()
     assert result.is_feature_missing is is_missing
     assert (result.took_s == 0) is is_missing
+
+
+@pytest.mark.parametrize("unlicensed_count, is_master_denial", [(2, False), (1, True)])
+def test_silent_node_does_not_use_up_timeout_of_missing_edition(unlicensed_count, is_master_denial):
+    request = replace(CHECKOUT, is_tentative=True)
+    search = SteppedMasterSearch(request=request, on_no_response=lambda: False)
+    evidence = {"is_feature_missing": True, "is_master_denial": is_master_denial}
+    for node in range(unlicensed_count):
+        search.fail(node, FailureKind.NOT_SIGNED, **evidence)
+    result = search.run_to_deadline()
+    assert result.is_feature_missing
+    assert result.took_s == pytest.approx(NO_RESPONSE_THRESHOLD_S, abs=0.11)
+
+
+def test_edition_is_not_missing_if_only_one_standby_has_no_license_for_it():
+    search = SteppedMasterSearch(request=replace(CHECKOUT, is_tentative=True))
+    search.fail(PRIMARY, FailureKind.NOT_SIGNED, is_feature_missing=True)
+    result = search.run_to_deadline()
+    assert not result.is_feature_missing
+    assert result.took_s >= 10
 
 
 def test_feature_is_not_missing_if_one_licensed_node_responds():
