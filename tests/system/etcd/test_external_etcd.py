@@ -1,5 +1,6 @@
 """Certificates and logins for an etcd cluster that palserver does not manage."""
 
+import re
 import shlex
 import shutil
 from contextlib import ExitStack
@@ -172,7 +173,9 @@ def test_expiry_of_ca_that_verifies_etcd_is_reported(triad, tmp_path, monkeypatc
     flags = "--node", node.role, "--port", port, "--data-dir", tmp_path / "data"
     result = run_palserver("etcd-config", "--license", node.license_file, *flags)
     member = RestartableProcess([ETCD, "--config-file", "etcd.yaml"], tmp_path / node.role)
-    (member.directory / "etcd.yaml").write_text(result.stdout)
+    # A member only accepts clients once it has a quorum, so leave out the other two.
+    config = re.sub(r'(initial-cluster: "[^,]*).*', r'\1"', result.stdout)
+    (member.directory / "etcd.yaml").write_text(config)
     with ExitStack() as stack:
         stack.callback(member.kill)
         member.restart()
