@@ -201,7 +201,7 @@ def list_options_files(licenses: Sequence[LicenseFile]) -> tuple[list[str], list
 
 
 def explain_ignored_options(
-    licenses: Sequence[LicenseFile], options_path: str | None
+    licenses: Sequence[LicenseFile], options_path: str | None, *, has_saved_rules: bool = False
 ) -> Iterator[tuple[str, str]]:
     """Yield a warning for each file that looks like a vendor's options file, but is not read.
 
@@ -213,7 +213,7 @@ def explain_ignored_options(
     known_paths = [*explicit_paths, *default_paths]
     if options_path is not None and not _is_same_file_as_any(Path(options_path), known_paths):
         return  # --options overrides the files of all vendors.
-    prefix = _NO_RULES_PREFIX if options_path is None else ""
+    prefix = _NO_RULES_PREFIX if options_path is None and not has_saved_rules else ""
     misplaced_paths = _list_misplaced_options(licenses, options_path)
     for name in dict.fromkeys(PureWindowsPath(path).name for path in misplaced_paths):
         cause = (

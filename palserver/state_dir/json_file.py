@@ -18,11 +18,11 @@ from palclient.text.source import read_limited
 MAX_FILE_BYTES = 4 << 20
 
 
-def read_json(path: Path) -> Any:
+def read_json(path: Path, limit_bytes: int = MAX_FILE_BYTES) -> Any:
     """Parse a JSON file. Blocks. Raises OSError, or ValueError if it is corrupt or too large."""
     with path.open("rb") as file:
-        content, _ = read_limited(file, MAX_FILE_BYTES)
-    if len(content) > MAX_FILE_BYTES:
+        content, _ = read_limited(file, limit_bytes)
+    if len(content) > limit_bytes:
         raise ValueError("it is too large")
     try:
         return json.loads(content)

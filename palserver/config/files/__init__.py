@@ -11,5 +11,6 @@ Modules:
     tls_key           validating a private key quickly
     fingerprint       detecting edits on disk
     license_paths     the last known good license files, stored across restarts
-    options_tracker   detecting that the options file has disappeared
+    options_source    falling back to the last good rules if the options file is unusable
+    options_tracker   those rules, stored across restarts
 """

@@ -1,66 +1,83 @@
-"""``options.json``: the name of the last options file, used to warn if that file disappears."""
+"""``options.json``: the last good options file, whose rules apply if that file is lost.
+
+The rules share one record with the file's name. Older releases replace the whole record when the
+administrator drops the rules, so dropped rules cannot return after a downgrade and an upgrade.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
-from palclient.licenses.site_files import list_options_files
-from palserver.config.files.loader import LoadedConfigFiles
-from palserver.model.alerts import Alert
+from palclient.licenses.file.lexer import SIZE_LIMIT_BYTES
+from palclient.licenses.options.reader import OptionsFile
 from palserver.state_dir.json_file import read_json, write_json
 
 OPTIONS_TRACKER_FILE = "options.json"
 FORMAT_VERSION = 1
 
+MAX_RECORD_BYTES = 7 * SIZE_LIMIT_BYTES  # JSON needs up to six bytes for each byte of the text.
+
+
+class OptionsRecord(NamedTuple):
+    """The options file that a server last applied.
+
+    Attributes:
+        name: The file's name, or "" if it had no rules. Release 0.18.0 stored nothing else.
+        path: Where the server looked for the file.
+        text: The file's content, or "" if it had no rules.
+    """
+
+    name: str = ""
+    path: str = ""
+    text: str = ""
+
+
+def has_rules(options: OptionsFile | None) -> bool:
+    """Return whether an options file has rules, groups or settings that could be lost."""
+    return options is not None and bool(options.rules or options.groups or options.others)
+
+
+def read_options_record(state_dir: Path) -> OptionsRecord:
+    """Return the stored record, or an empty one if it is missing or corrupt. Blocks."""
+    with suppress(OSError, ValueError, LookupError, TypeError):
+        stored = read_json(state_dir / OPTIONS_TRACKER_FILE, MAX_RECORD_BYTES)
+        return OptionsRecord(
+            name=str(stored["options"]),
+            path=str(stored.get("path", "")),
+            text=str(stored.get("text", "")),
+        )
+    return OptionsRecord()
+
 
 class OptionsFileTracker:
-    """Detects that the options file has disappeared, even across a restart. Methods block."""
+    """Keeps ``options.json`` equal to the options file that a running server has applied."""
 
     def __init__(self, state_dir: Path) -> None:
         self._path = state_dir / OPTIONS_TRACKER_FILE
-        self._last_file_name = ""
-        with suppress(OSError, ValueError, LookupError, TypeError):
-            self._last_file_name = str(read_json(self._path)["options"])
+        self._stored = read_options_record(state_dir)
+        self._current = self._stored
 
-    def record(self, files: LoadedConfigFiles, *, force: bool = False) -> None:
-        """Save the options file's name, so that the server can warn if the file later disappears.
+    @property
+    def is_saved(self) -> bool:
+        """Whether the latest record has reached the disk."""
+        return self._current == self._stored
 
-        A missing or blank file may be an accident, so it clears the saved name only with ``force``.
-        """
-        name = _get_options_file_name(files)
-        if name != self._last_file_name and (force or files.has_options):
-            self._last_file_name = name
-            with suppress(OSError):
-                write_json(self._path, {"version": FORMAT_VERSION, "options": name})
+    def record(self, path: str, options: OptionsFile | None) -> None:
+        """Store the options that were applied from ``path``. Blocks."""
+        if options and has_rules(options):
+            self._current = OptionsRecord(Path(path).name, path, options.text)
+        else:
+            self._current = OptionsRecord(path=path)
+        self.save()
 
-    def alerts(self, files: LoadedConfigFiles) -> Iterator[Alert]:
-        """Warn if the options file has disappeared, which silently disables its access rules."""
-        name = self._last_file_name
-        if not name or files.has_options:
+    def save(self) -> None:
+        """Write the record if it has changed. After a failed write, call this again. Blocks."""
+        if self.is_saved:
             return
-        problem = "is missing or empty"
-        advice = "Restore it"
-        if not files.options:
-            # The default file name comes from the license's vendor name. If that has changed, the
-            # file may still exist under its old name.
-            _, default_paths = list_options_files(files.sources.licenses)
-            for path in map(Path, default_paths):
-                with suppress(OSError):
-                    if path.name != name and (path.parent / name).is_file():
-                        problem = "is no longer read"
-                        advice = f"Rename it to {path.name}"
-        text = (
-            f"The options file {name} {problem}, so its rules do not apply. {advice} and run"
-            " `palserver reread`. To run without rules, add --force."
-        )
-        yield Alert(kind="options", text=text)
-
-
-def _get_options_file_name(files: LoadedConfigFiles) -> str:
-    """Return the options file's name, or "" if it has no rules or settings that could be lost."""
-    options = files.options
-    if options and (options.rules or options.others):
-        return Path(options.path or "").name
-    return ""
+        record = self._current
+        data = {"options": record.name, "path": record.path, "text": record.text}
+        with suppress(OSError):
+            write_json(self._path, {"version": FORMAT_VERSION, **data})
+            self._stored = record

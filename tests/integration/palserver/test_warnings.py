@@ -100,7 +100,9 @@ def test_missing_options_file_warns_until_restored_or_reread_is_forced(server, r
     """Losing the options file would lift all access rules, so the warning survives a restart."""
     server.options_file.write_text("EXCLUDE F USER bob\n")
     server.start().options_file.rename(moved_file := server.options_file.with_name("rules.old"))
-    warning = f"{server.options_file.name} is missing or empty"
+    warning = (
+        f"{server.options_file.name} is missing or empty. The last good rules remain in force."
+    )
     wait_until(lambda: warning in read_warnings(server), "the warning")
     assert warning in run_command("reread").output
 

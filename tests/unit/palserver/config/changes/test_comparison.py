@@ -246,13 +246,13 @@ def test_denied_holder_warning_survives_seat_table_reload(server_with_holders, m
 
 
 def test_vendor_rename_warns_until_options_file_is_renamed(server):
-    """The server looks for VENDOR.opt, so a new vendor name silently disables the old rules."""
+    """The server looks for VENDOR.opt, so it no longer finds the file under its old name."""
     server.options.write_text("EXCLUDE F USER bob")
     server.start().vendor += "x"
     server.write_license(BASE_TERMS)
     reread(server)
 
-    name_warning, unread_warning = sorted(server.warnings("options"))
+    name_warning, unread_warning = sorted(server.warnings("options"), key=len)
     assert f"its name must be {server.vendor}.opt" in name_warning
     assert f"{server.options.name} is no longer read" in unread_warning
     assert f"Rename it to {server.vendor}.opt" in unread_warning

@@ -1,0 +1,199 @@
+"""The last good rules stay in force while the options file is unusable."""
+
+import json
+
+import pytest
+
+from palclient import ConfigError
+from palserver.config.files import options_tracker
+from palserver.config.files.options_tracker import OptionsFileTracker
+from palserver.history.groups import load_groups
+from tests.support.simulated.server import SimulatedServer
+
+RULES = "GROUP guests eve\nEXCLUDE F GROUP guests\n"
+KEPT = "The last good rules remain in force."
+JOINED_LINES = "# Example Ltd TIMEOUTALL 3600 EXCLUDE F USER eve"
+
+
+def replace_with_directory(path):
+    path.unlink()
+    path.mkdir()
+
+
+LOSSES = {
+    "missing": lambda path: path.unlink(),
+    "blank": lambda path: path.write_bytes(b"\xef\xbb\xbf \r\n"),
+}
+DAMAGES = {
+    "unreadable": replace_with_directory,
+    "binary": lambda path: path.write_bytes(b"\0" * 64),
+    "invalid": lambda path: path.write_text("EXCLUDE F eve"),
+}
+FAULTS = LOSSES | DAMAGES | {"joined": lambda path: path.write_text(JOINED_LINES)}
+
+
+@pytest.fixture
+def server(tmp_path):
+    """A running server whose options file excludes eve."""
+    with SimulatedServer(tmp_path, "1.0 permanent 5") as server:
+        server.options.write_text(RULES)
+        yield server.start()
+
+
+def restart(server):
+    server.stop()
+    server.start()
+
+
+def reread(server, **flags):
+    """Reread the files, and return the warnings in the command's output."""
+    return " ".join(server.run(server.admin.reread(**flags))["warnings"])
+
+
+def is_eve_excluded(server):
+    return server.checkout("eve", user="eve") == "excluded"
+
+
+def name_options_in_license(server, name):
+    """Rename the options file, and add it to the VENDOR line."""
+    server.options = server.options.rename(server.options.with_name(name))
+    vendor_line = f"VENDOR {server.vendor}"
+    server.license.write_text(
+        server.license.read_text().replace(vendor_line, f"{vendor_line} OPTIONS={name}")
+    )
+    reread(server)
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+@pytest.mark.parametrize("fault", FAULTS)
+def test_restart_with_unusable_file_keeps_rules_and_digests(server, fault, is_named):
+    if is_named:
+        name_options_in_license(server, "site.opt")
+    digests = server.node.digests
+    FAULTS[fault](server.options)
+    for _ in range(2):
+        restart(server)
+        server.run(server.admin.refresh_warnings())
+        (warning,) = server.warnings("options")
+        assert KEPT in warning
+        assert str(server.options.parent) not in warning
+        assert server.warnings("files") == []
+        assert is_eve_excluded(server)
+        assert server.node.digests == digests
+    server.run(server.admin.history())
+    assert load_groups(server.settings.state_dir).members("GROUP", "guests") == ("eve",)
+
+
+@pytest.mark.parametrize("loss", LOSSES)
+def test_reread_without_file_keeps_rules_and_applies_license(server, loss):
+    LOSSES[loss](server.options)
+    server.write_license("1.0 permanent 9")
+    assert KEPT in reread(server)
+    assert server.node.files.features == {"F": 9}
+    assert is_eve_excluded(server)
+
+    server.options.write_text("EXCLUDE F USER bob")
+    assert reread(server) == ""
+    assert not is_eve_excluded(server)
+
+
+@pytest.mark.parametrize("force", [False, True])
+@pytest.mark.parametrize("damage", DAMAGES)
+def test_reread_rejects_damaged_file(server, damage, force):
+    DAMAGES[damage](server.options)
+    with pytest.raises(ConfigError, match=server.options.name):
+        reread(server, force=force)
+    assert is_eve_excluded(server)
+
+
+def test_renewal_without_options_keyword_keeps_rules(server):
+    name_options_in_license(server, "site.rules")
+    server.write_license("1.0 permanent 9")
+    assert "site.rules is no longer read" in reread(server)
+    restart(server)
+    assert "OPTIONS=" in server.warnings("options")[0]
+    assert is_eve_excluded(server)
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+@pytest.mark.parametrize("loss", LOSSES)
+def test_forced_reread_drops_rules_for_good(server, loss, is_named):
+    if is_named:
+        name_options_in_license(server, "site.opt")
+    LOSSES[loss](server.options)
+    assert KEPT not in reread(server, force=True)
+    assert not is_eve_excluded(server)
+    restart(server)
+    assert not server.node.files.options or not server.node.files.options.rules
+    assert KEPT not in " ".join(server.warnings("options"))
+
+
+def test_force_that_license_needs_keeps_rules(server):
+    server.checkout("ann")
+    server.options.unlink()
+    server.write_license("0.5 permanent 5")
+    assert KEPT in reread(server, force=True)
+    assert server.node.files.options.rules
+    reread(server, force=True)
+    assert server.node.files.options is None
+
+
+def test_force_that_dismisses_warning_keeps_rules(server):
+    server.checkout("ann")
+    server.options.unlink()
+    server.write_license("0.5 permanent 5")
+    restart(server)
+    assert "dismiss" in server.warnings("files")[0]
+    assert KEPT in reread(server, force=True)
+    assert server.warnings("files") == []
+
+
+def test_file_with_only_comments_drops_rules(server):
+    server.options.write_text("# EXCLUDE F USER eve\n")
+    assert reread(server) == ""
+    server.options.unlink()
+    restart(server)
+    assert server.warnings("options") == []
+    assert not is_eve_excluded(server)
+
+
+def test_record_without_rules_only_warns_until_forced(server):
+    """Release 0.18.0 stored only the name, and the site may have deleted the file long ago."""
+    server.stop()
+    record = {"version": 1, "options": server.options.name}
+    (server.settings.state_dir / "options.json").write_text(json.dumps(record))
+    server.options.write_text("EXCLUDE F eve")
+    with pytest.raises(ConfigError, match="has no type"):
+        server.start()
+
+    server.options.unlink()
+    (warning,) = server.start().warnings("options")
+    assert "is missing or empty. Its rules do not apply." in warning
+    assert not is_eve_excluded(server)
+    assert reread(server, force=True) == ""
+
+
+def test_failed_write_is_retried(server, monkeypatch):
+    def fail(*_):
+        raise OSError
+
+    server.options.write_text("EXCLUDE F USER bob")
+    with monkeypatch.context() as patch:
+        patch.setattr(options_tracker, "write_json", fail)
+        reread(server)
+    server.run(server.admin.refresh_warnings())
+    server.options.unlink()
+    restart(server)
+    assert [rule.name for rule in server.node.files.options.rules] == ["bob"]
+
+
+def test_missing_file_is_error_without_saved_rules(config_dir):
+    with pytest.raises(ConfigError, match="cannot be read"):
+        config_dir.load(options=config_dir.path / "site.opt")
+
+
+def test_rules_are_saved_even_if_their_json_is_larger_than_file_limit(config_dir):
+    path = config_dir.write("acme.opt", f"{RULES}# {'é' * 800_000}\n")
+    OptionsFileTracker(config_dir.state_dir).record(str(path), config_dir.load().options)
+    path.unlink()
+    assert config_dir.load().options.rules
