@@ -23,8 +23,6 @@ turn, after a hint, and as a long poll.
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from palclient.core.attempt_log import RequestAttempt
 from palclient.core.attempt_schedule import NodeRetrySchedule
 from palclient.core.attempt_tracker import AttemptTracker
@@ -148,7 +146,7 @@ class MasterSearch:
         result = self.summary.build_result(
             self.attempts, now, is_rollback_pending=self.rollback.has_seen_majority
         )
-        return replace(result, is_feature_missing=True) if is_edition_missing else result
+        return result._replace(is_feature_missing=True) if is_edition_missing else result
 
     def last_step(self, now: float) -> FlowStep:
         """Return the step that cancels the remaining requests, once there is a result."""

@@ -9,7 +9,6 @@ import socket
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -221,7 +220,7 @@ def test_request_proceeds_when_dns_lookup_completes() -> None:
 
         def flow() -> Flow[FlowEvent]:
             endpoint = Endpoint(host="lic1.example", port=server.port)
-            request = replace(request_to(server), endpoint=endpoint)
+            request = request_to(server)._replace(endpoint=endpoint)
             return (yield FlowStep(start=(request,)))
 
         assert isinstance(run(flow(), transport), HttpResponse)
@@ -426,8 +425,8 @@ def test_refused_request_yields_failure_event_while_other_flow_succeeds(
         faulty_servers.StubServer(faulty_servers.responds_ok) as healthy_server,
         run_in_background(scheduler),
     ):
-        refused_request = replace(
-            request_to(healthy_server), endpoint=Endpoint(host="127.0.0.1", port=port)
+        refused_request = request_to(healthy_server)._replace(
+            endpoint=Endpoint(host="127.0.0.1", port=port)
         )
         scheduler.submit(single_request_flow(lambda: refused_request), recorder)
         scheduler.submit(single_request_flow(lambda: request_to(healthy_server)), recorder)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
-from dataclasses import replace
 
 import pytest
 from hypothesis import given
@@ -366,7 +365,7 @@ def test_redirect_or_election_error_marks_node_as_not_master(name: str) -> None:
     [("master", False), ("standby", True), ("no_quorum", False), ("dreaming", True)],
 )
 def test_status_is_not_master_without_master_state_and_quorum(state: str, *, quorum: bool) -> None:
-    assert replace(STATUS_REPLY, state=state, quorum=quorum).is_master is False
+    assert STATUS_REPLY._replace(state=state, quorum=quorum).is_master is False
 
 
 @pytest.mark.parametrize(
@@ -437,7 +436,7 @@ def test_round_trip_is_estimated_from_recent_responses(
 ) -> None:
     """Very short durations count as 0. Long polls, whose duration is None, are ignored."""
     responses = [
-        replace(response(PRIMARY, term=7, is_master=True), took_s=took_s) for took_s in durations_s
+        response(PRIMARY, term=7, is_master=True)._replace(took_s=took_s) for took_s in durations_s
     ]
     assert topology_after(*responses).round_trip_s == expected_s
 
@@ -539,7 +538,7 @@ def test_terms_never_decrease_and_disputed_master_is_never_used(
     ],
 )
 def test_known_master_is_tried_first_and_failed_master_last(master, last_master, expected):
-    topology = replace(INITIAL_TOPOLOGY, master=master, last_master=last_master)
+    topology = INITIAL_TOPOLOGY._replace(master=master, last_master=last_master)
     assert topology.attempt_order == expected
 
 
@@ -568,7 +567,7 @@ def test_disputed_term_is_compared_by_value():
     claims = [response(node, term=int("1000"), is_master=True) for node in (0, 1, 0)]
     topology = topology_after(*claims)
     assert topology.master is None
-    assert not is_current(topology, replace(STATUS_REPLY, sender=claims[0].sender))
+    assert not is_current(topology, STATUS_REPLY._replace(sender=claims[0].sender))
 
 
 @pytest.mark.parametrize("standby", [PRIMARY, TERTIARY])
@@ -667,5 +666,5 @@ def test_generation_increases_with_second_report_of_new_cluster(known_cluster, n
 
 @pytest.mark.parametrize("cluster", ["0000", "ffff"])
 def test_reply_from_other_cluster_is_not_current_despite_same_term(cluster):
-    reply = replace(STATUS_REPLY, sender=make_node_info(term=7, cluster=cluster))
+    reply = STATUS_REPLY._replace(sender=make_node_info(term=7, cluster=cluster))
     assert not is_current(make_tracker(term=7).topology, reply)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import ANY
+
 import pytest
 
 from palclient.core.flow import (
@@ -90,6 +92,7 @@ def test_pending_request_can_be_completed_unless_cancelled() -> None:
         sent_at=0.0,
         status=200,
         content_type="application/json",
+        discard_connection=ANY,
         body=b'{"node": 1}',
     )
     assert [entry.request.id for entry in runner.cancelled_requests] == [0]

@@ -213,8 +213,8 @@ def test_checkout_error_from_unformed_triad_shows_shared_cause_once():
 def test_cluster_id_mismatch_is_reported_only_after_first_election(term, finding_count):
     topology = new_topology(find_servername(servers=TRIAD_SERVERNAME).servername)
     nodes = tuple(
-        replace(node, name=str(node.endpoint), other_cluster=cluster_id)
+        node._replace(name=str(node.endpoint), other_cluster=cluster_id)
         for node, cluster_id in zip(topology.nodes, (None, None, "two"), strict=True)
     )
-    findings = check_topology(replace(topology, nodes=nodes, cluster="one", term=term))
+    findings = check_topology(topology._replace(nodes=nodes, cluster="one", term=term))
     assert len(findings) == finding_count
