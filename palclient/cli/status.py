@@ -14,6 +14,7 @@ from palclient.cli.config import encode_overriding_settings, print_overriding_se
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_json, print_message, print_result, print_table, redraw_screen
 from palclient.client.client import Client
+from palclient.config.model import TlsSettings
 from palclient.core.flow import FailureKind
 from palclient.core.relay_probe import RELAY_ADVICE, describe_relay
 from palclient.core.servername_check import (
@@ -83,7 +84,7 @@ class StatusReport(NamedTuple):
     findings: tuple[ServerNameFinding, ...] = ()
     flexnet_settings: tuple[Outranking, ...] = ()
     saved: LmstatReport | None = None
-    uses_tls: bool = False
+    tls: TlsSettings = TlsSettings()
 
 
 def run(options: argparse.Namespace) -> int:
@@ -186,7 +187,7 @@ def _query_servers(client: Client, options: argparse.Namespace) -> StatusReport:
         client.config.source,
         findings,
         overriding_settings,
-        uses_tls=client.config.tls.wanted,
+        tls=client.config.tls,
     )
 
 
@@ -221,10 +222,12 @@ def _print_warnings(triad: TriadStatus) -> None:
 
 def _print_tls_hint(report: StatusReport) -> None:
     names = [str(node.endpoint) for node in report.triad.nodes if node.outcome in _CUT_OFF_OUTCOMES]
-    if names and not report.uses_tls:
+    if names and not report.tls.wanted:
         from palclient.diagnosis.catalog import CUT_OFF_ADVICE
 
         print_input_warning(f"warning: {', '.join(names)}: {CUT_OFF_ADVICE}")
+    if report.tls.alias_advice and not any(node.reachable for node in report.triad.nodes):
+        print_message(report.tls.alias_advice)
 
 
 def _print_status(triad: TriadStatus, *, is_from_file: bool) -> None:

@@ -10,6 +10,7 @@ file to read.
     ini_servername_lint.py  find SERVERNAME and PORT lines that have no effect
     ini_settings_lint.py  find security and proxy settings that have no effect
     ini_key_matching.py  match misspelled keys to TLS, CAFILE or PROXY
+    tls_aliases.py       read lines such as ``UseTLS=yes`` as TLS or CAFILE
     access_key.py        select the effective access key
     proxy.py             parse a proxy URL
     proxy_settings.py    select the effective proxy

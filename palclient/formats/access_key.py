@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from palclient.connection_settings import ACCESS_KEY, SETTINGS
 from palclient.errors import ConfigError, IniError
 from palclient.formats.ini import IniDocument, IniWarning
+from palclient.models import ServerName
 from palclient.secrecy import SECRET_NAMES, hide_secrets, register_secret
 from palclient.text.lexical import QUOTES
 
@@ -28,13 +29,15 @@ def is_valid_in_header(text: str) -> bool:
 class AccessKey:
     """An access key and its source. ``str()`` and ``repr()`` show only the source.
 
+    ``servername`` restricts the key to those servers.
+
     Raises:
         ConfigError: The text is not a valid key.
     """
 
-    __slots__ = ("_text", "source")
+    __slots__ = ("_servername", "_text", "source")
 
-    def __init__(self, text: str, source: str) -> None:
+    def __init__(self, text: str, source: str, servername: ServerName | None = None) -> None:
         if not is_valid_in_header(text):
             raise ConfigError(
                 f"The access key ({source}) must be {_KEY_FORMAT}.",
@@ -42,7 +45,16 @@ class AccessKey:
             )
         register_secret(text)
         self._text = text
+        self._servername = servername
         self.source = source
+
+    def restrict_to(self, servername: ServerName) -> AccessKey:
+        """Return a copy that is not used for other servers."""
+        return AccessKey(self._text, self.source, servername)
+
+    def is_for(self, servername: ServerName) -> bool:
+        """Return whether the key may be sent to these servers."""
+        return self._servername in (None, servername)
 
     @property
     def header(self) -> tuple[str, str]:

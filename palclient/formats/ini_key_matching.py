@@ -9,7 +9,8 @@ import re
 
 from palclient.connection_settings import INI_OPTIONS
 
-_TRUE_VALUES = frozenset({"yes", "true", "on", "1", "require", "required", "enabled"})
+ENABLING_VALUES = frozenset({"yes", "true", "on", "1", "require", "required", "enabled"})
+CERTIFICATE_SUFFIXES = (".pem", ".crt", ".cer", ".der")
 # A key may be prefixed with a shell command or the section name.
 _PREFIX = "(?:EXPORT|SETX?|ECHO|ENV|LICENSE)?(?:PALCLIENT)?"
 _ALIAS_PATTERNS = {
@@ -43,12 +44,12 @@ def match_known_alias(name: str) -> str:
 def match_similar_name(name: str, value: str) -> str:
     """Guess the intended setting from a misspelled key and its value, or return an empty string."""
     value = value.strip().strip("\"'").lower()
-    if value in _TRUE_VALUES:
+    if value in ENABLING_VALUES:
         # Accept only dropped, doubled or swapped letters. XLS and TTL are different words.
         is_anagram = sorted(name) == sorted("TLS")
         is_misspelled = len(name) != len("TLS") and set(name) <= set("TLS") and is_typo(name, "TLS")
         return "TLS" if name in _TLS_SYNONYMS or is_anagram or is_misspelled else ""
-    if value.endswith((".pem", ".crt", ".cer", ".der")):
+    if value.endswith(CERTIFICATE_SUFFIXES):
         is_similar = name.startswith(("CA", "CERT", "ROOT", "TRUST")) or is_typo(name, "CAFILE")
         return "CAFILE" if is_similar else ""
     is_proxy_value = value == "system" or value.startswith(("http://", "https://"))

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from itertools import chain, islice
+from itertools import chain, islice, takewhile
 from typing import NamedTuple
 
 from palclient.connection_settings import FALSE_VALUES, INI_OPTIONS, TLS
@@ -17,6 +17,7 @@ from palclient.formats.ini_key_matching import (
     match_similar_name,
     normalize_key_name,
 )
+from palclient.formats.tls_aliases import iter_alias_lines
 from palclient.text.excerpt import format_excerpt
 from palclient.text.lexical import LINE_END, WHITESPACE
 
@@ -43,11 +44,17 @@ class _Problem(NamedTuple):
     reason: str
 
 
-def find_ignored_settings(document: IniDocument) -> tuple[IniWarning, ...]:
-    """Return a limited number of warnings for lines that fail to set TLS, CAFILE or PROXY."""
+def find_ignored_settings(
+    document: IniDocument, *, honors_aliases: bool = False
+) -> tuple[IniWarning, ...]:
+    """Return a limited number of warnings for lines that fail to set TLS, CAFILE or PROXY.
+
+    With ``honors_aliases``, the lines that `tls_aliases` understands are not reported.
+    """
+    aliases = {alias.line for alias in iter_alias_lines(document)} if honors_aliases else set()
     problems = chain(
         _find_overridden_entries(document),
-        _find_malformed_lines(document),
+        (problem for problem in _find_malformed_lines(document) if problem[0] not in aliases),
         _find_wrapped_values(document),
     )
     return tuple(
@@ -144,15 +151,9 @@ def find_license_section_lines(document: IniDocument, lines: list[str]) -> set[i
     entry = document.find()
     if entry is None:
         return set()
-    headers = [
-        number
-        for number, line in enumerate(lines, start=1)
-        if line.lstrip(WHITESPACE).startswith("[")
-    ]
-    section_start = max((number for number in headers if number < entry.line), default=1)
-    section_end = min((number for number in headers if number > entry.line), default=len(lines) + 1)
-    preamble = range(1, min(headers, default=1))
-    return {*preamble, *range(section_start, section_end)} - {entry.line}
+    preamble = takewhile(lambda line: not line.lstrip(WHITESPACE).startswith("["), lines)
+    preamble_numbers = range(1, len(list(preamble)) + 1)
+    return {*preamble_numbers, *document.find_servername_section()} - {entry.line}
 
 
 def _diagnose_line(line: str, *, in_license_section: bool) -> _Problem | None:

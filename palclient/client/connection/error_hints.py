@@ -7,7 +7,7 @@ from palclient.client.connection.config_loader import ConfigLoader
 from palclient.client.connection.route import LicenseServerRoute
 from palclient.config import Config, find_site_config
 from palclient.config.model import ARGUMENT_PREFIX, VARIABLE_PREFIX
-from palclient.connection_settings import INI_FILE, SERVERS
+from palclient.connection_settings import ACCESS_KEY, INI_FILE, SERVERS
 from palclient.core.error_messages import ADVICE
 from palclient.core.flow import Flow
 from palclient.core.protocol import UNAUTHORIZED
@@ -37,6 +37,7 @@ def add_error_hints(error: PalError, route: LicenseServerRoute, loader: ConfigLo
 
     - an incorrect SERVERNAME entry, or an ignored SERVERNAME line;
     - a user's INI file that overrides the site file;
+    - a line such as ``UseSSL=1`` that may belong to another application;
     - a malformed access key;
     - seats that this process already holds, when none are free.
     """
@@ -50,6 +51,8 @@ def add_error_hints(error: PalError, route: LicenseServerRoute, loader: ConfigLo
         if isinstance(error, NoServerReachable) and route.config.proxy.hint:
             error.advice += f" {route.config.proxy.hint}"
         mention_ignored_servernames(error, config)
+        if config.tls.alias_advice and not loader.transport_factory.has_tls_argument:
+            error.advice = f"{config.tls.alias_advice}\n{error.advice}".rstrip()
         mention_servername_source(error, route, loader)
     elif isinstance(error, SeatsTaken):
         _add_held_seats_hint(error, route.tracker.topology.cluster)
@@ -58,8 +61,13 @@ def add_error_hints(error: PalError, route: LicenseServerRoute, loader: ConfigLo
 
 
 def add_access_key_hint(error: CheckoutDenied, config: Config) -> None:
-    """Prepend a hint if the access key was rejected, and is malformed or in quotes."""
+    """Prepend a hint if the access key was rejected, and is malformed, in quotes or not saved."""
     hint = config.key_warning or explain_quoted_key(config.access_key)
+    if not hint and config.access_key is None and config.hidden_paths:
+        hint = (
+            f"SERVERNAME comes from the user's file {config.path}. Set {ACCESS_KEY.key} there; a"
+            " site-wide key is not sent to other servers."
+        )
     if error.reason == UNAUTHORIZED and hint:
         error.advice = f"{hint}\n{error.advice}"
 

@@ -203,3 +203,19 @@ def test_command_line_advises_options(tmp_path, monkeypatch, capsys, command, ad
     assert advice in output
     assert "ini=" not in output
     assert "publisher_keys" not in output
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("line", ["UseSSL=1", "CACert=missing.pem"])
+def test_tls_failure_names_alias_and_remedy(server, tmp_path, capsys, line):
+    ini = tmp_path / "client.ini"
+    ini.write_text(f"[License]\nSERVERNAME={server.start().servername}\n{line}\n")
+    for command in (["exec", "--timeout", "0", "F", sys.executable], ["status"], ["doctor"]):
+        assert main([command[0], "--ini", str(ini), *command[1:]]) != 0
+        output = " ".join("".join(capsys.readouterr()).split())
+        assert f"{ini.name}, line 3: '{line.partition('=')[0]}'" in output
+        assert "TLS=no" in output
+
+    ini.write_text(f"{ini.read_text()}TLS=no\n")
+    with Client(ini=ini) as client, client.checkout("F"):
+        assert client.config.list_warnings() == []

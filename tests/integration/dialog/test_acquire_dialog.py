@@ -83,7 +83,7 @@ def test_publisher_keys_passed_as_iterator_are_enforced(open_dialog, server):
         checkout("G", servers=servername, publisher_keys=exhausted_keys)
 
 
-def test_entered_server_uses_site_access_key_and_is_saved(open_dialog, server, tmp_path):
+def test_corrected_server_uses_site_access_key_and_is_saved(open_dialog, server, tmp_path):
     """The site's INI file has a valid access key but a malformed server list.
 
     The user corrects only the server, and must not have to enter the key.
@@ -95,11 +95,12 @@ def test_entered_server_uses_site_access_key_and_is_saved(open_dialog, server, t
     server.start("--access-keys", keys_file).checkout(
         other_checkout_id, headers={"Authorization": f"Bearer {ACCESS_KEY}"}
     )
-    write_site_servername(tmp_path, "27000@a;27000@b;27000@c", f"LICENSE_ACCESS_KEY={ACCESS_KEY}")
+    servers = [server.servername, "1@127.0.0.1", "2@127.0.0.1"]
+    write_site_servername(tmp_path, ";".join(servers), f"LICENSE_ACCESS_KEY={ACCESS_KEY}")
 
     # The form suggests commas for the semicolons, and keeps invalid input for editing.
     dialog = open_dialog()
-    assert wait_for_page(dialog, PageKind.SERVER, "semicolons").server == "27000@a,27000@b,27000@c"
+    assert wait_for_page(dialog, PageKind.SERVER, "semicolons").server == ",".join(servers)
 
     dialog.press(ButtonAction.CONNECT, "not a name")
     page = wait_for_page(dialog, PageKind.SERVER, "not a valid license server name")

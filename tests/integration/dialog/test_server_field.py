@@ -6,7 +6,7 @@ import pytest
 import trustme
 
 from fakeserver import FakeTriad
-from palclient import checkout, find_servername
+from palclient import CheckoutDenied, checkout, find_servername
 from palclient.dialog.controller.dialog_controller import ButtonAction, PageKind
 from palclient.dialog.services.server_input import parse_server_input
 from tests.support.fixtures.dialogs import wait_for_lease, wait_for_page, write_site_servername
@@ -200,6 +200,23 @@ def test_dialog_prompts_for_access_key_and_saves_only_correct_one(
     dialog.press(ButtonAction.USE_ACCESS_KEY, f" \u202aLICENSE_ACCESS_KEY={ACCESS_KEY}\u202c\n")
     wait_for_lease(dialog).checkin()
     # A checkout without the dialog now finds the saved key.
+    checkout("F").checkin()
+
+
+@pytest.mark.long
+def test_site_key_is_withheld_from_moved_server_until_user_enters_it(
+    open_dialog, server, access_key_flags, tmp_path
+):
+    server.start(*access_key_flags)
+    write_site_servername(tmp_path, "1@127.0.0.1", f"LICENSE_ACCESS_KEY={ACCESS_KEY}")
+
+    dialog = enter_server(open_dialog(timeout=0), server.servername)
+    wait_for_page(dialog, PageKind.REFUSED, "Access key:")
+    with pytest.raises(CheckoutDenied, match="site-wide key is not sent"):
+        checkout("F")
+
+    dialog.press(ButtonAction.USE_ACCESS_KEY, ACCESS_KEY)
+    wait_for_lease(dialog).checkin()
     checkout("F").checkin()
 
 

@@ -390,6 +390,15 @@ def test_ini_enables_tls_with_ca_file_relative_to_ini(
     assert tls.ca_file == str(tmp_path / "ca.pem")
 
 
+def test_aliases_enable_tls(tmp_path: Path) -> None:
+    CA.cert_pem.write_to_path(tmp_path / "ca.pem")
+    ini = tmp_path / "client.ini"
+    with run_tls_master(trusted_server_context()) as (_, servername):
+        ini.write_text(f"[License]\nSERVERNAME={servername}\nUseTLS=yes\nCA_FILE=ca.pem\n")
+        with Client(ini=ini) as client, client.checkout("X") as lease:
+            assert lease.valid
+
+
 def test_tls_environment_variables_override_ini(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -59,8 +59,7 @@ def test_save_skips_earlier_ini_without_servername(tmp_path):
     "user_content", [None, b"[License]\r\nTLS=no", "[View]\nA=1".encode("utf-16")]
 )
 @pytest.mark.parametrize("old_servername", [b"27000@old", b"a;b;c"])
-def test_user_server_inherits_site_tls_proxy_and_access_key(tmp_path, user_content, old_servername):
-    """A user's own SERVERNAME replaces only the site file's server list, saved or not."""
+def test_user_server_inherits_site_tls_and_proxy(tmp_path, user_content, old_servername):
     site_ini = write_ini_file(
         tmp_path / "site", FULL_SETTINGS.replace(b"27000@old", old_servername)
     )
@@ -78,7 +77,7 @@ def test_user_server_inherits_site_tls_proxy_and_access_key(tmp_path, user_conte
         assert str(config.servername) == "27000@new"
         assert config.tls.argument == str(site_ini.with_name("ca.pem"))
         assert "proxy:3128" in str(config.proxy.choice)
-        assert config.access_key.header[1] == "Bearer the-key-of-the-site"
+        assert config.access_key is None
         assert config.list_warnings() == []
 
 
@@ -178,8 +177,6 @@ def test_settings_that_user_did_not_save_are_inherited_from_site_file(tmp_path):
     """
     site_ini = write_ini_file(tmp_path / "site", FULL_SETTINGS.replace(b"TLS=yes", b"TLS=no"))
     save_user_settings(tls=True)
-    assert find_servername().access_key == parse_access_key("the-key-of-the-site")
-
     save_user_settings(access_key="my-key")
     config = find_servername()
     assert config.access_key == parse_access_key("my-key")

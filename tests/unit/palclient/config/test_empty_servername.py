@@ -26,6 +26,7 @@ INI_PATHS = {
     "site": "site/palclient/palclient.ini",
 }
 USER_OVERRIDE = ServerOverride(servername=parse_servername("1@entered"))
+SITE_TRIAD = "1@entered,1@b,1@c"
 for_earlier_locations = pytest.mark.parametrize("location", ["application", "user", "first site"])
 
 
@@ -131,11 +132,11 @@ def test_settings_next_to_empty_servername_apply_to_user_server(write_ini, locat
 @for_earlier_locations
 def test_empty_settings_do_not_override_site_settings(write_ini, location):
     write_ini(location, servername="", settings="CAFILE=\nPROXY=\nLICENSE_ACCESS_KEY=\n")
-    write_ini("site", "1@site", make_settings("site"))
+    write_ini("site", SITE_TRIAD, make_settings("site"))
     assert_settings_from(find_servername(servers=USER_OVERRIDE), "site")
     save_servername("1@entered")
     assert_settings_from(find_servername(), "site")
-    assert str(find_site_config(find_servername()).servername) == "1@site"
+    assert str(find_site_config(find_servername()).servername) == SITE_TRIAD
 
 
 @pytest.mark.parametrize("encoding", ["cp1252", "utf-8-sig", "utf-16"])
@@ -149,8 +150,9 @@ def test_save_fills_in_empty_servername_and_preserves_other_bytes(
         write_ini("site", "1@site")
     save_servername("1@entered")
     # If there is a site file, the user's file is marked as inheriting its settings.
-    added_line = "LICENSE_SITE_SETTINGS=yes\r\n" if has_site else ""
-    assert path.read_bytes() == text.format("1@entered", added_line).encode(encoding)
+    site_lines = "LICENSE_SITE_SETTINGS=yes\r\nLICENSE_OWN_SETTINGS=LICENSE_ACCESS_KEY\r\n"
+    added_lines = site_lines if has_site else ""
+    assert path.read_bytes() == text.format("1@entered", added_lines).encode(encoding)
 
 
 def test_site_server_uses_installer_settings_unless_site_has_own(write_ini):
@@ -176,7 +178,7 @@ def test_emptied_user_file_still_inherits_site_settings(write_ini):
     A server that the user then enters or saves must use the site's CA file, proxy and access key.
     """
     write_ini("user", servername="", settings=f"LICENSE_SITE_SETTINGS=yes\n{make_settings('user')}")
-    write_ini("site", "1@site", make_settings("site"))
+    write_ini("site", SITE_TRIAD, make_settings("site"))
     assert_settings_from(find_servername(servers=USER_OVERRIDE), "site")
     save_servername("1@entered")
     assert_settings_from(find_servername(), "site")
@@ -193,8 +195,7 @@ def test_saved_access_key_overrides_installer_key(write_ini, location):
 
 
 def test_misspelled_tls_next_to_empty_value_is_reported(write_ini):
-    # The setting is called TLS, not SSL.
-    path = write_ini("application", servername="", settings="SSL=yes")
+    path = write_ini("application", servername="", settings="Secure=yes")
     write_ini("site", "1@site")
     [warning] = find_servername().ignored
     assert warning.startswith(f"{path}, line 3: This TLS is ignored")
