@@ -17,10 +17,11 @@ Planning:
     edit, diff          compute and display the change to one file
     advisories          warns about changes that may have unintended effects
     hosts               matches ``--from-host`` patterns
-    host_warnings       warns about ports and host lists in ``--from-host``
+    partial_triads      keeps one server from replacing a partly selected triad
     search_filter       skips other applications' files, using `classify`, `evidence` and `salvage`
     search_gaps         reports missing file names, and links that were not followed
-    mount_points        reports empty directories that may be offline computers
+    mount_points        finds empty directories that may be offline computers
+    missing_files       reports those directories, and files of which only a copy remains
     registry_edit       computes the change to a Windows registry value
 
 Applying and undoing:

@@ -2,11 +2,11 @@
 
 Other applications also have a key called ServerName, which must not be overwritten. But a client
 that is skipped loses its license when the old servers stop. So a file is unrelated only on clear
-evidence, and an ambiguous one is changed with a warning. `classify_entry` implements the table in
-docs/reference/redirect.md, using the patterns in `evidence`. This module performs no I/O.
+evidence, and an ambiguous one fails unless a filter selects it. `classify_entry` implements the
+table in docs/reference/redirect.md, using the patterns in `evidence`. This module performs no I/O.
 
 Database or mail keys, or a value that cannot name a server, usually make a file unrelated. It is
-still changed in these cases:
+only ambiguous in these cases:
 
 - The value is empty, a placeholder, ``host:port`` or a mistyped list, and the section has no
   database or mail keys.
@@ -138,14 +138,18 @@ def choose_classification(classifications: Sequence[EntryClassification]) -> Ent
     return min(classifications, key=lambda classification: classification.rule)
 
 
-def explain_add_skipped(file: LazyIniFile) -> str:
-    """Return why ``--add`` must skip a file without SERVERNAME, or an empty string."""
+def has_license_evidence(file: LazyIniFile) -> bool:
+    """Return whether a file without SERVERNAME appears to belong to a license client."""
     if file.is_palclient_file or evidence.mentions_license(file.name):
-        return ""
+        return True
+    has_license_section = any(map(evidence.is_license_section, file.sections))
+    return has_license_section and file.name.lower() != "desktop.ini"
+
+
+def explain_add_skipped(file: LazyIniFile) -> str:
+    """Return why ``--add`` must skip a file without evidence of licensing, or an empty string."""
     if file.name.lower() == "desktop.ini":
         return "desktop.ini belongs to Windows Explorer"
-    if any(map(evidence.is_license_section, file.sections)):
-        return ""
     if file.has_third_party_name:
         return _THIRD_PARTY_NAME_REASON
     # One such section is not enough: a licensed application may also use a database.

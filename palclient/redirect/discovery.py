@@ -13,9 +13,16 @@ import sys
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from fnmatch import fnmatch
+from functools import partial
 
 from palclient.atomic_write import SCRATCH_PREFIX
 from palclient.redirect.edit import make_directory_outcome, plan_edit, plan_new_file
+from palclient.redirect.missing_files import (
+    find_empty_ancestor,
+    make_mount_point_outcome,
+    report_missing_file,
+    strip_copy_suffix,
+)
 from palclient.redirect.request import ServerNameEditOptions
 from palclient.redirect.results import FileChange, FileOutcome, Status, Why, make_failure_outcome
 from palclient.redirect.search_filter import make_unrelated_outcome
@@ -41,6 +48,12 @@ class DiscoveredPath(str):
     __slots__ = ()
 
 
+class OfflinePath(str):
+    """A path or pattern to retry that led into an empty mount point in an earlier run."""
+
+    __slots__ = ()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CandidatePath:
     """A file or directory that is waiting to be visited.
@@ -53,6 +66,7 @@ class CandidatePath:
         is_recursive: subdirectories are searched anyway, so a matching one is not expanded again.
         is_discovered: it came from a directory search, so it may belong to another application.
         is_from_pattern: the user's argument was a pattern, which also searches system directories.
+        was_offline: it is an `OfflinePath`.
     """
 
     order: int
@@ -62,6 +76,7 @@ class CandidatePath:
     is_recursive: bool = False
     is_discovered: bool = False
     is_from_pattern: bool = False
+    was_offline: bool = False
 
     @property
     def is_tree(self) -> bool:
@@ -145,6 +160,9 @@ def _visit_explicit(candidate: CandidatePath, request: ServerNameEditOptions) ->
     path = candidate.path
     if not path:
         return VisitResult(results=(make_failure_outcome(path, ValueError("the name is empty")),))
+    # A retry does not search the siblings by which the mount point was recognized.
+    if candidate.was_offline and (mount_point := find_empty_ancestor(path)):
+        return VisitResult(results=(make_mount_point_outcome(path, mount_point),))
     if os.path.isdir(path):
         directory = CandidatePath(
             order=candidate.order,
@@ -164,14 +182,18 @@ def _visit_explicit(candidate: CandidatePath, request: ServerNameEditOptions) ->
     )
     if is_retried_file and request.ini_names and not request.selects_name(path):
         return VisitResult(results=(make_unrelated_outcome(path, "--ini-name does not select it"),))
-    if not exists and request.add is not None:
-        result = plan_new_file(path, request, is_discovered=candidate.is_discovered)
+    if not exists and request.add is not None and not candidate.was_offline:
+        result = report_missing_file(path) or plan_new_file(
+            path, request, is_discovered=candidate.is_discovered
+        )
         return VisitResult(results=(result,))
     return _visit_file(candidate, request)
 
 
 def _visit_file(candidate: CandidatePath, request: ServerNameEditOptions) -> VisitResult:
     result = plan_edit(candidate.path, request, is_discovered=candidate.is_discovered)
+    if isinstance(result, FileOutcome) and result.why is Why.SYSTEM:
+        result = report_missing_file(candidate.path) or result
     return VisitResult(results=(result,))
 
 
@@ -203,17 +225,19 @@ def _expand_directory(candidate: CandidatePath, request: ServerNameEditOptions) 
         try:
             os.lstat(path)
         except FileNotFoundError:
-            return VisitResult()
+            failure = None if remaining else report_missing_file(path)
+            return VisitResult(results=(failure,) if failure else ())
         return VisitResult(candidates=(_make_child(candidate, path, remaining),))
     if pattern == "**":
         return _expand_tree(candidate)
-    if request.ini_names and candidate.is_discovered and pattern == INI_PATTERN:
-        entries = _list_entries(candidate.path, request.selects_name)
-    else:
-        entries = _list_entries(candidate.path, lambda name: fnmatch(name, pattern))
+    uses_names = request.ini_names and candidate.is_discovered and pattern == INI_PATTERN
+    is_match = request.selects_name if uses_names else partial(fnmatch, pat=pattern)
+    # A copy stands for its file, which then fails if it is missing.
+    get_file = str if remaining else strip_copy_suffix
+    entries = _list_entries(candidate.path, lambda name: is_match(get_file(name)))
     expects_files = candidate.is_recursive and not remaining
     directories = {path for path, entry in entries if expects_files and _is_real_directory(entry)}
-    paths = (path for path, _ in entries if path not in directories)
+    paths = dict.fromkeys(get_file(path) for path, _ in entries if path not in directories)
     return VisitResult(
         candidates=tuple(_make_child(candidate, path, remaining) for path in paths),
         # Evaluated here, on the worker thread, because it can block.

@@ -28,9 +28,9 @@ from palclient.redirect.advisories import (
     warn_about_old_value,
     warn_about_other_name,
 )
-from palclient.redirect.classify import explain_add_skipped
 from palclient.redirect.diff import format_diff
 from palclient.redirect.evidence import LazyIniFile
+from palclient.redirect.partial_triads import explain_partial_triad
 from palclient.redirect.request import ServerNameEditOptions, normalize_servername
 from palclient.redirect.results import (
     Advisory,
@@ -143,15 +143,15 @@ def _plan_discovered_file(
 ) -> FileChange | FileOutcome:
     """Plan the SERVERNAME update for a file found by a directory search.
 
-    Skips the file if it belongs to another application, and adds a warning if that is unclear.
+    The file is skipped if it belongs to another application, and fails if that is unclear.
     ``target`` is ``path`` with symlinks resolved.
     """
     file = LazyIniFile(os.path.basename(path), document)
     editable = _list_editable(all_entries)
     if not editable:
         # There is no SERVERNAME to replace. --add must not insert one into an unrelated file.
-        if request.add is not None and (reason := explain_add_skipped(file)):
-            return search_filter.make_unrelated_outcome(path, reason)
+        if request.add is not None and (outcome := search_filter.refuse_add(path, file, request)):
+            return outcome
         return _plan_servername_update(path, target, document, all_entries, request)
 
     classifications = search_filter.classify_entries(file, editable, request)
@@ -164,6 +164,10 @@ def _plan_discovered_file(
     result = _plan_servername_update(path, target, document, all_entries, request)
     if isinstance(result, FileOutcome):
         return result
+    if not is_exact_match:
+        refusal = search_filter.refuse_change(result, file, document, classifications, request)
+        if refusal is not None:
+            return refusal
     warnings = tuple(search_filter.warn_if_ambiguous(file, classifications))
     if not warnings:
         return result
@@ -203,6 +207,8 @@ def _plan_servername_update(
         return replace(
             outcome, status=Status.SKIPPED, why=Why.OTHER_SERVERNAME, reason=reason, new=""
         )
+    if reason := explain_partial_triad(first.value, request):
+        return replace(outcome, status=Status.FAILED, why=Why.AMBIGUOUS, reason=reason, new="")
     if request.to is None and old is None and has_empty_servername(document):
         reason = "SERVERNAME is empty, so there is no port to change"
         return replace(outcome, status=Status.SKIPPED, why=Why.NO_SERVERNAME, reason=reason, new="")

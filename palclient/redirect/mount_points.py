@@ -13,20 +13,21 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import filterfalse
 
 from palclient.redirect.file_batches import BatchLimits
+from palclient.redirect.missing_files import is_empty_directory
 from palclient.redirect.results import FileChange, FileOutcome, Why
 from palclient.redirect.worker_pool import TimeoutWorkerPool
-from palclient.text.excerpt import escape_unprintable
 
 _MIN_CLIENT_SIBLINGS = 2
 # These are often empty beside the directories of several products.
 _ORDINARY_NAME = re.compile(r"(?i)\..*|(?:backup|cache|log|te?mp)s?|lost\+found")
 
 
-def describe_empty_mount_points(
+def find_empty_mount_points(
     candidates: set[str], results: Sequence[FileChange | FileOutcome], limits: BatchLimits
 ) -> Iterator[str]:
-    """Yield a warning for each such directory among ``candidates``. Blocks while it lists them."""
+    """Yield each such directory among ``candidates``. Blocks while it lists them."""
     # A path with a result of its own is a file, or is already reported.
+    results = [result for result in results if not _is_empty_search(result)]
     directories = candidates.difference(result.path for result in results)
     if len(directories) <= _MIN_CLIENT_SIBLINGS:
         return
@@ -34,7 +35,9 @@ def describe_empty_mount_points(
     client_counts = Counter(map(os.path.dirname, clients))
     # Listing an unresponsive directory again would cost another timeout.
     nonempty = clients | (directories & _collect_ancestors(filterfalse(_has_servername, results)))
-    pool: TimeoutWorkerPool[str, bool | None] = limits.pool(lambda path, _: _is_empty(path), str)
+    pool: TimeoutWorkerPool[str, bool | None] = limits.pool(
+        lambda path, _: is_empty_directory(path), str
+    )
     pool.add_all(
         path
         for path in directories - nonempty
@@ -43,21 +46,15 @@ def describe_empty_mount_points(
     listings = dict(pool.results())
     nonempty.update(path for path, is_empty in listings.items() if is_empty is False)
     nonempty_counts = Counter(map(os.path.dirname, nonempty))
-    # Overlapping arguments may spell one directory in several ways.
-    empty = {os.path.abspath(path): path for path in sorted(listings) if listings[path] is True}
-    if empty:
-        for result in results:
-            empty.pop(os.path.abspath(result.path), None)
-    # The summary is truncated, so list the computers before the empty directories inside them.
-    for absolute_path in sorted(empty, key=lambda path: path.count(os.sep)):
-        path = empty[absolute_path]
+    for path, is_empty in listings.items():
         parent, name = os.path.split(path)
         is_among_clients = client_counts[parent] * 2 > nonempty_counts[parent]
-        if is_among_clients and not _ORDINARY_NAME.fullmatch(name):
-            yield escape_unprintable(
-                f"{path} is empty. If it is the mount point of a computer that is switched off,"
-                " repeat the redirect when that computer is back."
-            )
+        if is_empty is True and is_among_clients and not _ORDINARY_NAME.fullmatch(name):
+            yield path
+
+
+def _is_empty_search(result: FileChange | FileOutcome) -> bool:
+    return isinstance(result, FileOutcome) and result.why is Why.NOTHING_FOUND
 
 
 def _has_servername(result: FileChange | FileOutcome) -> bool:
@@ -72,12 +69,3 @@ def _collect_ancestors(results: Iterable[FileChange | FileOutcome]) -> set[str]:
         while (path := os.path.dirname(path)) not in ancestors:
             ancestors.add(path)
     return ancestors
-
-
-def _is_empty(path: str) -> bool | None:
-    """Return whether a directory has no entries, or None if it cannot be listed."""
-    try:
-        with os.scandir(path) as entries:
-            return next(entries, None) is None
-    except OSError:
-        return None

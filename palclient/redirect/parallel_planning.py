@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections import defaultdict
 from collections.abc import Generator, Iterable, Sequence
 from contextlib import closing
 from operator import itemgetter
@@ -14,12 +15,14 @@ from palclient.redirect.apply import plan_restore
 from palclient.redirect.discovery import (
     CandidatePath,
     DiscoveredPath,
+    OfflinePath,
     VisitResult,
     make_nothing_found_outcome,
     visit_path,
 )
 from palclient.redirect.file_batches import BatchLimits, ProgressCallback, run_changes
-from palclient.redirect.mount_points import describe_empty_mount_points
+from palclient.redirect.missing_files import make_mount_point_outcome
+from palclient.redirect.mount_points import find_empty_mount_points
 from palclient.redirect.request import ServerNameEditOptions
 from palclient.redirect.results import FileChange, FileOutcome
 from palclient.redirect.search_gaps import (
@@ -45,7 +48,7 @@ class _SearchExtent:
         self.trees: set[str] = set()
         self.links: set[str] = set()
         self.system_directories: set[str] = set()
-        self.possible_mount_points: set[str] = set()
+        self.possible_mount_points = defaultdict[str, list[CandidatePath]](list)
 
     def record_visit(self, candidate: CandidatePath, visit: VisitResult) -> None:
         self.links.update(visit.links)
@@ -53,8 +56,12 @@ class _SearchExtent:
         if not candidate.is_tree:
             self.trees.update(child.path for child in visit.candidates if child.is_tree)
         if self._may_list_computers(candidate):
-            children = (child.path for child in visit.candidates if child.path != candidate.path)
-            self.possible_mount_points.update(children)
+            for child in visit.candidates:
+                if child.path != candidate.path:
+                    self.possible_mount_points[child.path].append(child)
+        elif candidate.is_explicit and not candidate.is_from_pattern and visit.candidates:
+            # A shell may have expanded a pattern to one argument for each computer.
+            self.possible_mount_points[candidate.path.rstrip(f"/{os.sep}")].append(candidate)
 
     def _may_list_computers(self, candidate: CandidatePath) -> bool:
         """Return whether a visit lists an argument, or matches a pattern's part before ``**``."""
@@ -87,7 +94,10 @@ def plan_files(
     """
     extent = _SearchExtent()
     with closing(_search_and_plan(paths, request, limits, on_progress, extent)) as search:
-        files = sorted(search, key=lambda file: (file.argument_index, file.result.path))
+        files = list(search)
+    if not is_one_computer:
+        files = _fail_empty_mount_points(files, extent, limits)
+    files.sort(key=lambda file: (file.argument_index, file.result.path))
     explicit_results = [file.result for file in files if not file.is_discovered]
     explicit_aliases = {alias for result in explicit_results for alias in _list_aliases(result)}
     results_by_real_path: dict[str, Result] = {}
@@ -105,10 +115,29 @@ def plan_files(
         notes += describe_missing_names(request.ini_names, (file.result.path for file in files))
         notes += describe_system_directories(extent.system_directories, extent.trees)
         notes += describe_outside_links(extent.links, extent.trees, limits)
-    if not is_one_computer:
-        all_results = [file.result for file in files]
-        notes += describe_empty_mount_points(extent.possible_mount_points, all_results, limits)
     return SearchResult(tuple(results), explicit_paths, tuple(notes))
+
+
+def _fail_empty_mount_points(
+    files: list[_PlannedFile], extent: _SearchExtent, limits: BatchLimits
+) -> list[_PlannedFile]:
+    """Add a failure for each offline computer, under the path that a retry must search."""
+    candidates = extent.possible_mount_points
+    results = [file.result for file in files]
+    failures = [
+        _PlannedFile(
+            candidate.order,
+            make_mount_point_outcome(candidate.argument, directory),
+            candidate.is_discovered,
+        )
+        for directory in find_empty_mount_points(set(candidates), results, limits)
+        for candidate in candidates[directory]
+    ]
+    if not failures:
+        return files
+    # An argument that names the directory has been skipped, because nothing was found in it.
+    failed_paths = {_get_real_path(file.result) for file in failures}
+    return [file for file in files if _get_real_path(file.result) not in failed_paths] + failures
 
 
 def plan_restores(
@@ -175,7 +204,11 @@ def _search_and_plan(
 
 
 def _make_root(index: int, path: str) -> CandidatePath:
-    # Slicing turns a DiscoveredPath into a plain string.
+    # Slicing turns a subclass into a plain string.
     return CandidatePath(
-        order=index, path=path[:], is_explicit=True, is_discovered=isinstance(path, DiscoveredPath)
+        order=index,
+        path=path[:],
+        is_explicit=True,
+        is_discovered=isinstance(path, DiscoveredPath),
+        was_offline=isinstance(path, OfflinePath),
     )

@@ -10,6 +10,7 @@ from palclient.formats.search_path import (
     replace_entries,
     with_port,
 )
+from palclient.redirect.partial_triads import explain_partial_triad
 from palclient.redirect.request import ServerNameEditOptions, normalize_servername
 from palclient.redirect.results import FileOutcome, Status, ValueChange, Why, sha256
 from palclient.secrecy import hide_secrets
@@ -37,6 +38,11 @@ def plan_value_change(
         for index, entry in servers.items()
         if request.matches(entry, is_in_old_list=index in in_old_lists)
     }
+    for index, entry in selected.items():
+        if index not in in_old_lists and (reason := explain_partial_triad(entry, request)):
+            return FileOutcome(
+                path=path, status=Status.FAILED, why=Why.AMBIGUOUS, reason=reason, old=value
+            )
     if selected:
         new_value = replace_entries(value, _compute_replacements(selected, request))
         if new_value == value:

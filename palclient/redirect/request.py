@@ -11,7 +11,7 @@ from functools import lru_cache, partial
 
 from palclient.atomic_write import DEFAULTS, WriteOptions
 from palclient.models import ServerName
-from palclient.redirect.hosts import matches_host_pattern
+from palclient.redirect.hosts import HostFilter, list_servers, matches_host_filter
 from palclient.text.lexical import QUOTES
 
 
@@ -25,7 +25,7 @@ class ServerNameEditOptions:
     to: ServerName | None = None
     port: int | None = None
     old_values: frozenset[str] = frozenset()
-    from_hosts: tuple[str, ...] = ()
+    from_hosts: tuple[HostFilter, ...] = ()
     ini_names: tuple[str, ...] = ()
     add: str | None = None
     options: WriteOptions = DEFAULTS
@@ -56,8 +56,13 @@ class ServerNameEditOptions:
 
     def selects(self, value: str) -> bool:
         """Whether ``--from`` or ``--from-host`` is given and selects this SERVERNAME."""
-        return normalize_servername(value) in self.old_values or any(
-            matches_host_pattern(value, pattern) for pattern in self.from_hosts
+        if normalize_servername(value) in self.old_values:
+            return True
+        # After --port, the filter's port is gone, but a repeated run must still find the file.
+        has_new_port = bool(self.port) and all(port == self.port for _, port in list_servers(value))
+        return any(
+            matches_host_filter(value, HostFilter(host.pattern) if has_new_port else host)
+            for host in self.from_hosts
         )
 
     def selects_value(self, value: str) -> bool:

@@ -4,19 +4,24 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 
 from palclient.errors import IniError
 from palclient.formats.ini import IniDocument, IniEntry, read_ini
+from palclient.formats.ini_servername_lint import has_empty_servername
 from palclient.redirect.classify import (
     ClassificationRule,
     EntryClassification,
     choose_classification,
     classify_entry,
+    explain_add_skipped,
+    has_license_evidence,
 )
 from palclient.redirect.evidence import LazyIniFile, mentions_license
-from palclient.redirect.hosts import contains_host, list_hosts
+from palclient.redirect.hosts import contains_host, list_servers
 from palclient.redirect.request import ServerNameEditOptions
 from palclient.redirect.results import (
+    FileChange,
     FileOutcome,
     OwnershipAdvisory,
     Status,
@@ -118,8 +123,61 @@ def _may_be_client(path: str, target: str, request: ServerNameEditOptions) -> bo
     if classifications and all(classification.is_unrelated for classification in classifications):
         return False
     # The entries are inconclusive, so check the file name and search the text for the old hosts.
-    hosts = [*request.from_hosts, *list_hosts(",".join(request.old_values))]
+    hosts = [host for host, _ in (*request.from_hosts, *list_servers(",".join(request.old_values)))]
     return mentions_license(file.name) or any(contains_host(document.text, host) for host in hosts)
+
+
+def refuse_change(
+    change: FileChange,
+    file: LazyIniFile,
+    document: IniDocument,
+    classifications: list[EntryClassification],
+    request: ServerNameEditOptions,
+) -> FileOutcome | None:
+    """Return the outcome of a file that must be left alone, or None if the change is safe."""
+    outcome = FileOutcome(
+        path=change.path, status=Status.FAILED, why=Why.AMBIGUOUS, line=change.line, old=change.old
+    )
+    if not change.old.strip() and has_empty_servername(document):
+        reason = (
+            "SERVERNAME is empty, and a value would hide the site's INI file, including its TLS"
+            " settings and access key. To fill it, name the file as an argument"
+        )
+        return replace(outcome, status=Status.SKIPPED, why=Why.NO_SERVERNAME, reason=reason)
+    value = format_excerpt(change.old)
+    is_selected = request.has_filter or request.selects_name(file.name)
+    if not is_selected and not choose_classification(classifications).is_license:
+        reason = (
+            f"'{value}' is kept, because nothing shows that it is a license server. If it is,"
+            f' select the file with --ini-name "{format_excerpt(file.name)}" or --from "{value}".'
+            " Otherwise, select your own files with --ini-name"
+        )
+        return replace(outcome, reason=reason)
+    # Clients reject a file whose sections disagree, so changing only one is not an option.
+    doubts = [item.unrelated_evidence for item in classifications if item.unrelated_evidence]
+    if 0 < len(doubts) < len(classifications):
+        reason = (
+            f"'{value}' is kept, because several sections set it, and {doubts[0]}. To change them"
+            " all, name the file as an argument or select it with --from"
+        )
+        return replace(outcome, reason=reason)
+    return None
+
+
+def refuse_add(path: str, file: LazyIniFile, request: ServerNameEditOptions) -> FileOutcome | None:
+    """Return the outcome of a file to which ``--add`` must not add SERVERNAME, or None."""
+    if has_license_evidence(file):
+        return None
+    if evidence := explain_add_skipped(file):
+        return make_unrelated_outcome(path, evidence)
+    if request.selects_name(file.name):
+        return None
+    reason = (
+        "SERVERNAME is not added, because nothing shows that this is a license client's file. If it"
+        f' is, select it with --ini-name "{format_excerpt(file.name)}". Otherwise, select your own'
+        " files with --ini-name"
+    )
+    return FileOutcome(path=path, status=Status.FAILED, why=Why.AMBIGUOUS, reason=reason)
 
 
 def warn_if_ambiguous(

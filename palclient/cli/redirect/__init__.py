@@ -7,9 +7,8 @@ This is also the entry point of the single-file tool. The work is done by `palcl
     output           prints the summary, and writes the CSV and JSON reports
     overview         lists the replaced values and the files to review
     overrides        warns about settings that take precedence over the edited files
-    triad_warning    warns when one server replaces a triad
     master_warning   warns when the new value omits the master
-    tls_warning      warns when the clients' TLS settings do not fit the new servers
+    tls_check        checks that the clients' TLS settings fit the new servers
     borrowed_seats   reports seats that are still borrowed from the old servers
 """
 
@@ -27,7 +26,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from palclient.atomic_write import WriteOptions, create_file
-from palclient.cli.arguments import json_if_interrupted, parse_arguments
+from palclient.cli.arguments import forbid_conflicts, json_if_interrupted, parse_arguments
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import (
     print_error_json,
@@ -53,6 +52,7 @@ from palclient.cli.redirect.overrides import (
     warn_about_overrides,
 )
 from palclient.cli.redirect.overview import (
+    MAX_LINES_PER_KIND,
     list_changes,
     list_check_findings,
     list_review_items,
@@ -60,7 +60,6 @@ from palclient.cli.redirect.overview import (
     recommend_ini_name,
 )
 from palclient.cli.redirect.path_lists import read_path_list
-from palclient.cli.redirect.triad_warning import warn_about_replaced_triads
 from palclient.errors import ConfigError, TriadUnavailable, explain
 from palclient.formats.registry_names import format_reg_file, is_value_path
 from palclient.formats.search_path import find_server_entries
@@ -68,7 +67,6 @@ from palclient.formats.servername import parse_servername
 from palclient.logs import print_input_warning
 from palclient.redirect.apply import check_readable
 from palclient.redirect.file_batches import BatchLimits
-from palclient.redirect.host_warnings import warn_about_host_filters
 from palclient.redirect.parallel_planning import plan_files
 from palclient.redirect.plan import (
     RedirectPlan,
@@ -100,6 +98,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments to the parser of the subcommand or the single-file tool."""
     parser.epilog = EPILOG
     add_options(parser)
+    forbid_conflicts(
+        parser, 'Join the servers of a triad with commas: --to "27000@a,27000@b,27000@c"', "--to"
+    )
     parser.set_defaults(run=run, parser=parser)
 
 
@@ -184,7 +185,7 @@ def _run_redirect(paths: Iterable[str], options: argparse.Namespace) -> int:
     """Plan, verify, apply and report a redirect or an undo, and return the exit code."""
     with open_csv_report(options.report) if options.report else nullcontext() as csv_file:
         plan, explicit_paths = _build_plan(paths, options)
-        selection_warnings = _warn_about_selection(plan, options)
+        selection_warnings = _warn_about_selection(options)
         notes = selection_warnings if options.json else []
         warnings: list[str] = []
         if options.verify:
@@ -211,10 +212,9 @@ def _run_redirect(paths: Iterable[str], options: argparse.Namespace) -> int:
     return _choose_exit_code(report, options, has_report_error=bool(csv_error))
 
 
-def _warn_about_selection(plan: RedirectPlan, options: argparse.Namespace) -> list[str]:
+def _warn_about_selection(options: argparse.Namespace) -> list[str]:
     """Print and return warnings about options that select other files than they appear to."""
-    old_values = chain.from_iterable(map(_list_old_servers, plan.changes))
-    warnings = list(warn_about_host_filters(options.from_host, options.only_from, old_values))
+    warnings = []
     if options.only_failed is not None and (options.paths or options.lists):
         warnings.append(
             "--only-failed does not filter PATH or --list, so their files are selected even if they"
@@ -360,13 +360,25 @@ def _verify_servers(servernames: Iterable[str], options: argparse.Namespace) -> 
 def _verify_tls_settings(
     plan: RedirectPlan, endpoints: Mapping[str, str], options: argparse.Namespace
 ) -> list[str]:
-    """Return warnings about clients whose TLS settings do not fit the new servers."""
-    from palclient.cli.redirect.tls_warning import warn_about_tls_settings
+    """Refuse to redirect clients whose TLS settings do not fit the new servers.
+
+    Returns warnings instead with ``--force``, and for clients that are already redirected.
+    """
+    from palclient.cli.redirect.tls_check import find_tls_mismatches
 
     # Without --to, the servers of a file that is already right are not verified at all.
     finished = [item for item in plan.outcomes if options.to and item.status is Status.RIGHT]
     limits = BatchLimits(jobs=options.jobs, path_timeout=options.path_timeout)
-    return warn_about_tls_settings((*plan.changes, *finished), endpoints, limits, options.paths)
+    mismatches = find_tls_mismatches((*plan.changes, *finished), endpoints, limits, options.paths)
+    problems = [mismatch.message for mismatch in mismatches if mismatch.is_to_change]
+    if problems and not options.force:
+        details = "".join(f"\n    {problem}" for problem in problems[:MAX_LINES_PER_KIND])
+        raise ConfigError(
+            f"Some clients' TLS settings do not fit the new servers.{details}",
+            advice="No INI file was changed. If these clients get their TLS settings elsewhere, use"
+            " --force.",
+        )
+    return [mismatch.message for mismatch in mismatches]
 
 
 def _describe_borrowed_seats(
@@ -385,7 +397,7 @@ def _describe_borrowed_seats(
     return describe_old_borrowed_seats(old_values, new_cluster_ids, options.paths)
 
 
-def _list_old_servers(change: FileChange | FileOutcome) -> list[str]:
+def _list_old_servers(change: FileChange) -> list[str]:
     """Return the SERVERNAMEs that a change replaces. A registry value may have several."""
     if not is_value_path(change.path):
         return [change.old]
@@ -475,10 +487,8 @@ def _print_report(
     if options.undo is None:
         overrides = find_remaining_overrides(report.outcomes, options.registry)
     warn_about_overrides(overrides)
-    old_values = chain.from_iterable(map(_list_old_servers, report.of(Status.CHANGED)))
-    triad_warnings = [*warn_about_replaced_triads(old_values, options), *server_warnings]
     if options.json:
-        report = replace(report, notes=(*report.notes, *triad_warnings))
+        report = replace(report, notes=(*report.notes, *server_warnings))
         diff = plan.diff() if options.dry_run else None
         print_report_json(report, labels, explicit_paths, diff=diff, overrides=overrides)
         return
@@ -486,8 +496,8 @@ def _print_report(
         print_result(plan.diff().removesuffix("\n"))
     if options.by_machine:
         print_machines(report, labels)
-    overview = list(_list_overview(report, plan, explicit_paths, options))
-    overview += [f"warning: {warning}" for warning in triad_warnings]
+    overview = list(_list_overview(report, plan, options))
+    overview += [f"warning: {warning}" for warning in server_warnings]
     # The plan's notes are in the overview, because Intune treats standard error as a failure.
     report = replace(report, notes=report.notes[len(plan.notes) :])
     print_summary(report, labels, overview, command=options.parser.prog, to_stderr=options.dry_run)
@@ -504,10 +514,7 @@ def _explain_missing_matches(report: RedirectReport, options: argparse.Namespace
 
 
 def _list_overview(
-    report: RedirectReport,
-    plan: RedirectPlan,
-    explicit_paths: frozenset[str],
-    options: argparse.Namespace,
+    report: RedirectReport, plan: RedirectPlan, options: argparse.Namespace
 ) -> Iterator[str]:
     """Yield the summary lines that list the files to review and the changes made."""
     if options.check:
@@ -517,7 +524,7 @@ def _list_overview(
         added_paths = frozenset(change.path for change in plan.changes if _adds_key(change))
         yield from list_changes(report, added_paths, is_dry_run=options.dry_run or options.check)
         if not options.ini_name:
-            yield from recommend_ini_name(report, added_paths - explicit_paths)
+            yield from recommend_ini_name(report)
         yield from list_search_gaps(plan.notes)
 
 
@@ -538,6 +545,8 @@ def _choose_exit_code(
     if options.undo is not None or report.matched_any:
         return ExitCode.OK
     if report.found_any:  # There are SERVERNAME values, but none matches the filters.
-        return ExitCode.NOTHING_MATCHED if options.check else ExitCode.OK
+        # One computer, or the rest of an earlier run, may well use other servers.
+        is_partial_run = bool(options.registry) or options.only_failed is not None
+        return ExitCode.OK if is_partial_run and not options.check else ExitCode.NOTHING_MATCHED
     has_nothing_to_retry = options.only_failed is not None and not report.outcomes
     return ExitCode.OK if has_nothing_to_retry else ExitCode.NOTHING_FOUND

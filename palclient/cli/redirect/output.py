@@ -67,7 +67,9 @@ _SKIP_LABELS = {
     Why.CHANGED_SINCE: "modified in the meantime",
 }
 # With these reasons, the path may be a directory, such as the mount point of an offline machine.
-_UNREAD_REASONS = frozenset({Why.NOTHING_FOUND, Why.SYSTEM, Why.SILENT, Why.UNTRIED})
+_UNREAD_REASONS = frozenset(
+    {Why.NOTHING_FOUND, Why.EMPTY_DIRECTORY, Why.SYSTEM, Why.SILENT, Why.UNTRIED}
+)
 
 
 def get_status_labels(*, is_undo: bool, is_dry_run: bool) -> dict[Status, str]:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from palclient.cli.output import pluralize
 from palclient.formats.registry_names import is_value_path
-from palclient.redirect.hosts import matches_host_pattern, parse_host_pattern
+from palclient.redirect.hosts import matches_host_filter, parse_host_filters
 from palclient.redirect.request import normalize_file_name
 from palclient.redirect.results import (
     Advisory,
@@ -44,12 +44,12 @@ def list_review_items(report: RedirectReport, from_hosts: Iterable[str]) -> Iter
 
 
 def _list_unrelated(report: RedirectReport, from_hosts: Iterable[str]) -> Iterator[_ReviewItem]:
-    patterns = list(map(parse_host_pattern, from_hosts))
+    hosts = [host for text in from_hosts for host in parse_host_filters(text)]
     unrelated = (outcome for outcome in report.outcomes if outcome.why is Why.UNRELATED)
     for outcome in _sort_rare_first(unrelated):
         section = outcome.section if isinstance(outcome, UnrelatedEntryOutcome) else ""
         # Such a file may be a license client that stops working when the old servers shut down.
-        has_old_server = any(matches_host_pattern(outcome.old, pattern) for pattern in patterns)
+        has_old_server = any(matches_host_filter(outcome.old, host) for host in hosts)
         text = f"{outcome.path}: {outcome.reason}"
         yield _ReviewItem(outcome.path, section, text, is_important=has_old_server)
 
@@ -87,13 +87,10 @@ def _format_groups(kind: str, items: Iterable[_ReviewItem]) -> Iterator[str]:
     yield from _truncate_lines(kind, other_lines)
 
 
-def recommend_ini_name(report: RedirectReport, added_paths: frozenset[str]) -> Iterator[str]:
-    """Yield a recommendation if a search changed files that may not be license clients'.
-
-    ``added_paths`` are the searched files that had no SERVERNAME before.
-    """
+def recommend_ini_name(report: RedirectReport) -> Iterator[str]:
+    """Yield a recommendation if a search changed files that may not be license clients'."""
     warnings = (warning for outcome in report.of(Status.CHANGED) for warning in outcome.warnings)
-    if added_paths or any(isinstance(warning, OwnershipAdvisory) for warning in warnings):
+    if any(isinstance(warning, OwnershipAdvisory) for warning in warnings):
         yield "note: To leave other applications' files alone, select yours with --ini-name NAME."
 
 

@@ -110,7 +110,7 @@ def test_port_change_without_matching_file_does_not_query_old_servers(
     """If --from matches no file, nothing is redirected, so there is no note on borrowed seats."""
     (tmp_path / "x.ini").write_text("[License]\nSERVERNAME=1@127.0.0.1\n")
     assert (
-        cli.main(["redirect", "--port", "2", "--verify", "--from", new_servers, str(tmp_path)]) == 0
+        cli.main(["redirect", "--port", "2", "--verify", "--from", new_servers, str(tmp_path)]) == 9
     )
     assert "old servers" not in capsys.readouterr().err
 

@@ -31,6 +31,7 @@ palclient() {{
 }}
 """
 COMMAND_TIMEOUT_S = 60.0
+EXIT_FAILED = 1
 EXIT_NEEDS_CHANGE = 3
 
 
@@ -85,7 +86,8 @@ def test_guide_commands_redirect_clients_and_undo_it(tmp_path: Path, pilot: str)
         for ini in clients:
             ini.parent.mkdir(parents=True)
             ini.write_text(old_ini, encoding="utf-8")
-        (tmp_path / "clients" / "pc003").mkdir()  # This computer is switched off.
+        offline = tmp_path / "clients" / "pc003"  # This computer is switched off until step 4.
+        offline.mkdir()
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         substitutions = {"/mnt/clients": str(tmp_path / "clients"), NEW_SERVERS: triad.servername}
         substitutions[OLD_SERVERS] = old.servername
@@ -95,18 +97,20 @@ def test_guide_commands_redirect_clients_and_undo_it(tmp_path: Path, pilot: str)
             if pilot == "kept" and command.strip() == "palclient redirect --undo pc001.jsonl":
                 exit_codes.append(0)
                 continue
+            if "--only-failed" in command:
+                clients.append(offline / "palclient.ini")
+                clients[-1].write_text(old_ini, encoding="utf-8")
             code, output = run_documented_command(command, tmp_path, substitutions)
             exit_codes.append(code)
             assert expected is None or output == expected, (
                 f"Update the output of this command in {PAGE.name}: {command}"
             )
-            if command.rstrip().endswith("/mnt/clients"):
-                assert output.count("/mnt/clients/pc003 is empty") == 1
+            assert ("/mnt/clients/pc003 is empty" in output) is (code != 0)
             if "--verify" in command:
                 assert triad.servername in clients[0].read_text(encoding="utf-8"), output
     # The fourth command is a --check before the fleet is redirected.
-    assert exit_codes == [0, 0, 0, EXIT_NEEDS_CHANGE, 0, 0, 0, 0, 0], (
+    assert exit_codes == [0, 0, 0, EXIT_NEEDS_CHANGE, EXIT_FAILED, 0, 0, 0, 0], (
         f"Fix the commands in {PAGE.name}, or update this list if one was added or removed."
     )
     # The guide rolls back every change.
-    assert [ini.read_text(encoding="utf-8") for ini in clients] == [old_ini, old_ini]
+    assert [ini.read_text(encoding="utf-8") for ini in clients] == [old_ini] * 3

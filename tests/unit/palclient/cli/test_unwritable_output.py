@@ -56,7 +56,9 @@ def test_exec_stops_job_after_loss():
 def test_redirect_changes_files_after_warning(tmp_path):
     ini = tmp_path / "palclient.ini"
     ini.write_text("[License]\nSERVERNAME=1@old\n")
-    flags = ["--to", "1@new", "--from-host", "2@old", "--journal", tmp_path / "journal"]
+    report = tmp_path / "failed.csv"  # Combining it with a path causes the warning.
+    report.write_text("path,status\n")
+    flags = ["--to", "1@new", "--only-failed", report, "--journal", tmp_path / "journal"]
     run_python("-m", "palclient", "redirect", ini, *flags, unwritable="stdout")
 
     assert ini.read_text() == "[License]\nSERVERNAME=1@new\n"

@@ -8,6 +8,7 @@ from palclient.redirect.classify import (
     choose_classification,
     classify_entry,
     explain_add_skipped,
+    has_license_evidence,
 )
 from palclient.redirect.evidence import LazyIniFile
 
@@ -67,5 +68,5 @@ def test_user_filter_overrides_prose_value_but_not_url(value, is_unrelated, has_
     ],
 )
 def test_add_skips_only_files_of_other_applications(name, text, is_skipped):
-    reason = explain_add_skipped(LazyIniFile(name, read_ini(text.encode())))
-    assert bool(reason) is is_skipped
+    file = LazyIniFile(name, read_ini(text.encode()))
+    assert bool(not has_license_evidence(file) and explain_add_skipped(file)) is is_skipped

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from palclient.errors import ConfigError
-from palclient.redirect.hosts import contains_host, matches_host_pattern
+from palclient.redirect.hosts import HostFilter, contains_host, matches_host_filter
 from tests.support.redirect_api import apply_redirect, write_ini
 
 
@@ -46,6 +46,22 @@ from tests.support.redirect_api import apply_redirect, write_ini
         ("27000@[2001:db8::7]", "2001:db8:*", True),
         ("27000@[2001:db8::7]", "2001:db8::8", False),
         ("27000@[fe80::1%eth0]", "fe80::1%eth0", True),
+        # Ports
+        ("6300@ash", "6200@ash", False),
+        ("6300@ash", "ash:6200", False),
+        ("6200@ash", "ash:6200", True),
+        ("ash:6200", "6200@ash", True),
+        ("06200 @ ash", "6200@ash", True),
+        ("6200@oak,6300@ASH.corp,6200@elm", "6200@a*", False),
+        ("6300@[::1]", "6200@[0::1]", False),
+        ("6200@[::1]", "[0::1]:6200", True),
+        ("@ash", "6200@ash", False),
+        ("@ash", "27000@ash", True),
+        # Lists
+        ("6200@ash", "6200@ash,6200@elm", True),
+        ("6200@elm", "6200@ash, 6200@elm", True),
+        ("6300@ash", "6200@ash,6300@elm", False),
+        ("6300@ash", "ash;@elm", True),
     ],
 )
 def test_from_host_selects_files_that_list_matching_host(
@@ -57,17 +73,17 @@ def test_from_host_selects_files_that_list_matching_host(
     assert report.matched_any is should_match
 
 
-@pytest.mark.parametrize("host", ["", " ", ".", "27000@", "lic1,lic2"])
-def test_from_host_rejects_empty_host_or_list(tmp_path: Path, host: str) -> None:
+@pytest.mark.parametrize("host", ["", " ", ".", "27000@", "lic1,27000@", "27OOO@lic1"])
+def test_from_host_rejects_empty_host_or_mistyped_port(tmp_path: Path, host: str) -> None:
     """Such a pattern, perhaps from an unset shell variable, would silently match no file."""
-    with pytest.raises(ConfigError, match="from_host must be one host or a pattern"):
+    with pytest.raises(ConfigError, match="from_host must be a host"):
         apply_redirect(write_ini(tmp_path), from_host=host)
 
 
 def test_wildcard_matches_short_host_name_but_not_first_octet() -> None:
     """An IP address has no short form, so "*2" must not match the 192 of 192.0.2.7."""
-    assert matches_host_pattern("27000@lic2.corp.example", "*2")
-    assert not matches_host_pattern("27000@192.0.2.7", "*2")
+    assert matches_host_filter("27000@lic2.corp.example", HostFilter("*2"))
+    assert not matches_host_filter("27000@192.0.2.7", HostFilter("*2"))
 
 
 @pytest.mark.parametrize(

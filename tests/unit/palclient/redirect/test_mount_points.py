@@ -1,4 +1,4 @@
-"""The empty mount point of a computer that is switched off is named among the search gaps."""
+"""The empty mount point of a computer that is switched off fails."""
 
 from pathlib import Path
 
@@ -6,7 +6,7 @@ import pytest
 
 from palclient.cli.redirect import main
 from palclient.platforms import registry
-from palclient.redirect import plan_redirect
+from palclient.redirect import Status, plan_redirect
 from tests.support.stubs.registry import FakeRegistry
 
 
@@ -16,8 +16,9 @@ def add_file(name, text="[License]\nSERVERNAME=1@old\n"):
 
 
 def list_named_directories(*paths):
-    notes = plan_redirect(paths, to="1@new", from_host="old").notes
-    return [Path(note.partition(" is empty.")[0]).name for note in notes]
+    outcomes = plan_redirect(paths, to="1@new", from_host="old").outcomes
+    reasons = [outcome.reason for outcome in outcomes if outcome.status is Status.FAILED]
+    return [Path(reason.partition(" is empty.")[0]).name for reason in reasons]
 
 
 @pytest.fixture(autouse=True)
@@ -32,47 +33,63 @@ def _create_site(tmp_path, monkeypatch):
         Path("pcs", name).mkdir()
 
 
-@pytest.mark.parametrize(
-    "paths",
-    ["pcs", "pcs/", "pcs ./pcs", "pcs/*", "pcs/*/app", "pcs/*/app/*.ini", "pcs/**/*.ini"],
-)
-def test_only_empty_sibling_of_clients_is_named(paths):
+SEARCHES = [
+    *("pcs", "pcs/", "pcs ./pcs", "./pcs pcs/off", "pcs/*", "pcs/*/app"),
+    *("pcs/*/app/*.ini", "pcs/*/app/palclient.ini", "pcs/**/*.ini"),
+]
+
+
+@pytest.mark.parametrize("paths", SEARCHES)
+def test_only_empty_sibling_of_clients_fails(paths):
     assert list_named_directories(*paths.split()) == ["off"]
 
 
-@pytest.mark.parametrize(
-    "paths", ["pcs/[ab]", "pcs/[aoL]*", "pcs/b", "pcs pcs/off", "./pcs pcs/off"]
-)
-def test_no_warning_if_unselected_or_beside_one_client_or_already_reported(paths):
+@pytest.mark.parametrize("paths", ["pcs/[ab]", "pcs/[aoL]*", "pcs/b", "pcs/off"])
+def test_no_failure_if_unselected_or_not_beside_two_clients(paths):
     assert list_named_directories(*paths.split()) == []
 
 
-def test_no_warning_unless_most_siblings_are_clients():
+def test_empty_argument_beside_clients_fails():
+    """A shell expands ``pcs/*/`` to these arguments."""
+    Path("pcs/a/exports").rmdir()
+    assert list_named_directories("pcs/a/", "pcs/b/", "pcs/off/") == ["off"]
+
+
+def test_no_failure_unless_most_siblings_are_clients():
     add_file("pcs/db/odbc.ini", "[Database]\nServerName=old\n")
     assert list_named_directories("pcs") == []
 
 
-def test_final_check_names_mount_point_and_still_passes(capsys):
-    assert main(["pcs", "--to", "1@new"]) == 0
-    assert capsys.readouterr().out.count("off is empty") == 1
-    assert main(["pcs", "--to", "1@new", "--check"]) == 0
+def test_final_check_fails(capsys):
+    assert main(["pcs", "--to", "1@new"]) == 1
+    capsys.readouterr()
+    assert main(["pcs", "--to", "1@new", "--check", "--by-machine"]) == 1
     out, err = capsys.readouterr()
-    assert out.count("off is empty") == 1
-    assert "3 files: 0 would change, 3 already right, 0 skipped, 0 failed." in out
-    assert err == ""
+    assert "off is empty" in err
+    assert "off: 0 would change, 0 already right, 0 skipped, 1 failed" in out
 
 
-def test_deployment_script_for_one_computer_gets_no_warning(capsys, monkeypatch):
+@pytest.mark.parametrize("option", ["--only-failed", "--list"])
+@pytest.mark.parametrize("paths", SEARCHES)
+def test_retry_fails_until_computer_is_back(paths, option):
+    command = ["--to", "1@new", "--report", "report.csv"]
+    assert main([*command, *paths.split()]) == 1
+    assert main([*command, option, "report.csv"]) == 1
+    assert main([*command, option, "report.csv"]) == 1
+    add_file("pcs/off/app/palclient.ini")
+    assert main([*command, option, "report.csv"]) == 0
+    assert "1@new" in Path("pcs/off/app/palclient.ini").read_text()
+
+
+def test_retry_of_pattern_selects_no_other_files():
+    assert main(["pcs/*/app/*.ini", "--to", "1@new", "--report", "report.csv"]) == 1
+    add_file("pcs/off/app/palclient.ini")
+    add_file("pcs/off/tool/palclient.ini")
+    assert main(["--only-failed", "report.csv", "--to", "1@new"]) == 0
+    assert "1@old" in Path("pcs/off/tool/palclient.ini").read_text()
+
+
+def test_deployment_script_for_one_computer_does_not_fail(capsys, monkeypatch):
     monkeypatch.setattr(registry, "get_registry", FakeRegistry)
     assert main(["pcs", "--to", "1@new", "--check", "--registry", "acme"]) == 3
-    assert "is empty" not in capsys.readouterr().out
-
-
-def test_empty_directories_inside_computers_do_not_crowd_out_mount_point(capsys):
-    for number in range(21):
-        for product in ("one", "two"):
-            add_file(f"site/pc{number}/Suite/{product}/palclient.ini")
-        Path(f"site/pc{number}/Suite/Updates").mkdir()
-    Path("site/pc99").mkdir()
-    assert main(["site/*/Suite/*/*.ini", "--to", "1@new", "--check"]) == 3
-    assert "pc99 is empty" in capsys.readouterr().out
+    assert "0 failed" in capsys.readouterr().out

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 from pathlib import Path
 
 import pytest
@@ -96,14 +97,35 @@ def file_names(results):
 
 @pytest.mark.parametrize("encoding", ["ascii", "utf-16"])
 @pytest.mark.parametrize("directory", ["pc", "p*"])
-def test_search_changes_clients_skips_unrelated_and_flags_ambiguous(directory, encoding):
+def test_search_changes_clients_skips_unrelated_and_fails_ambiguous(directory, encoding):
     write_pc_files(CLIENT_FILES | UNRELATED_FILES | AMBIGUOUS_FILES, encoding)
     plan = plan_redirect(directory, to=NEW_TRIAD)
-    assert file_names(plan.changes) == {*CLIENT_FILES, *AMBIGUOUS_FILES}
+    assert file_names(plan.changes) == {*CLIENT_FILES}
     skipped = [outcome for outcome in plan.outcomes if outcome.why is Why.UNRELATED]
     assert file_names(skipped) == {*UNRELATED_FILES}
-    flagged = [change for change in plan.changes if "no evidence" in str(change.warnings)]
-    assert file_names(flagged) == {*AMBIGUOUS_FILES}
+    failed = [outcome for outcome in plan.outcomes if outcome.why is Why.AMBIGUOUS]
+    assert file_names(failed) == {*AMBIGUOUS_FILES}
+
+
+@pytest.mark.parametrize("option", ['--ini-name "backup.ini"', '--from "backup01"'])
+def test_ambiguous_file_fails_until_suggested_option_selects_it(run_redirect, option):
+    write_pc_files({"backup.ini": "[Agent]\nServerName=backup01\n"})
+    for arguments in ("pc --check", "pc", "--only-failed report.csv", "--list report.csv"):
+        exit_code, _, err = run_redirect(*arguments.split(), "--report", "report.csv")
+        assert exit_code == 1
+        assert option in err
+    assert "backup01" in read_pc_file("backup.ini")
+    assert run_redirect("--only-failed", "report.csv", *shlex.split(option))[0] == 0
+    assert NEW_TRIAD in read_pc_file("backup.ini")
+
+
+@pytest.mark.parametrize("options", [{}, {"add": "License"}, {"ini_names": "palclient.ini"}])
+@pytest.mark.parametrize("value", ["", '" "'])
+def test_search_skips_empty_value(value, options):
+    """With a value, the file would hide the site's TLS settings and access key."""
+    write_pc_files({"palclient.ini": f"[License]\nSERVERNAME={value}\n"})
+    (outcome,) = plan_redirect("pc", to=NEW_TRIAD, **options).foreseen()
+    assert (outcome.status.value, outcome.why) == ("skipped", Why.NO_SERVERNAME)
 
 
 @pytest.mark.parametrize(
@@ -136,13 +158,15 @@ def test_explicitly_selected_unrelated_file_is_changed_without_warning(run_redir
 
 
 @pytest.mark.parametrize("arguments", [[], ["--from-host", "srv1"]])
-def test_changing_database_section_of_client_file_warns(run_redirect, arguments):
+def test_client_file_whose_database_has_same_server_fails(run_redirect, arguments):
     """The database runs on the license server's host, so both sections have the same value."""
     template = "[License]\nServerName=srv1\n[{}]\nServerName=srv1\n"
     write_pc_files({"erp.ini": template.format("Database"), "cam.ini": template.format("Network")})
-    _, out, _ = run_redirect("pc", *arguments)
-    assert "erp.ini, line 4: The old value 'srv1'" in out
-    assert out.count("warning:") == 1
+    exit_code, _, err = run_redirect("pc", *arguments)
+    assert exit_code == 1
+    assert "section [Database] configures a database" in err
+    assert read_pc_file("erp.ini") == template.format("Database")
+    assert read_pc_file("cam.ini").count(NEW_TRIAD) == 2
 
 
 def test_changing_odbc_source_named_licenses_warns(run_redirect):
@@ -155,12 +179,12 @@ def test_changing_odbc_source_named_licenses_warns(run_redirect):
 def classify_file(text, name="app.ini", **filters):
     """Write one INI file, and return how a directory search would treat it.
 
-    The result is "ambiguous" (changed without evidence that it is a license client), "warned" (any
+    The result is "ambiguous" (no evidence that it is a license client), "warned" (any
     other warning), or else the status, such as "skipped".
     """
     Path("pc", name).write_bytes(text.encode() if isinstance(text, str) else text)
     (outcome,) = plan_redirect("pc", to=NEW_TRIAD, **filters).foreseen()
-    if "no evidence" in str(outcome.warnings):
+    if outcome.why is Why.AMBIGUOUS or "no evidence" in str(outcome.warnings):
         return "ambiguous"
     return "warned" if outcome.warnings else outcome.status.value
 
@@ -190,7 +214,7 @@ def test_file_classification_with_and_without_from_host(
 @pytest.mark.parametrize(
     "value",
     [
-        *("", "<Server Name>", "YOUR SERVER HERE", "{{ License Host }}", "%SERVER%", "lic1:27000"),
+        *("<Server Name>", "YOUR SERVER HERE", "{{ License Host }}", "%SERVER%", "lic1:27000"),
         *("lic1 27000", "Zeus 27000", "lic1 lic2", "alpha beta gamma", "lic1;lic2", "Lic-A, Lic-B"),
         *("Zeus ; Main Server", "lic1 (Main Office)", "lic1/lic2/lic3", "Server-1 Server-2"),
     ],
@@ -236,14 +260,14 @@ def test_section_named_after_database_or_mail_service_is_skipped(section):
     assert classify_file(f"[{section}]\nServerName=lic1", from_host="lic1") == "skipped"
 
 
-def test_file_changed_by_from_host_passes_later_check(run_redirect):
+def test_file_changed_by_from_host_passes_later_check(capsys):
     """Once its host no longer matches, the Database key must not make the file look unrelated."""
     write_pc_files({"app.ini": "[A]\nSERVERNAME=lic1\nDatabase=b"})
     arguments = ["pc", "--from-host", "lic1", "--to", "new1"]
-    _, out, _ = run_redirect(*arguments)
-    assert "1 changed" in out
-    _, out, _ = run_redirect(*arguments, "--check")
-    assert "1 already right" in out
+    main(arguments)
+    assert "1 changed" in capsys.readouterr().out
+    main([*arguments, "--check"])
+    assert "1 already right" in capsys.readouterr().out
 
 
 OVERSIZE_PADDING = "; padding\n" * 110_000
@@ -343,7 +367,7 @@ def test_summary_lists_skips_warnings_and_old_values_before_counts(run_redirect)
         }
     )
 
-    exit_code, out, err = run_redirect("pc")
+    exit_code, out, err = run_redirect("pc", "--from-host", "lic1")
 
     skipped, warning, replaced, _, counts, _ = out.replace(os.sep, "/").splitlines()
     assert exit_code == 0
@@ -368,7 +392,7 @@ def test_summary_truncates_changes_but_lists_every_ambiguous_file(run_redirect):
     write_pc_files({f"{number}.ini": AMBIGUOUS_FILES["Cam.ini"] for number in range(30)})
     write_pc_files({f"license{number}.ini": f"[A]\nSERVERNAME=h{number}" for number in range(30)})
     write_pc_files({"web.ini": "[Main]\nServerName=www\x1b[2J\n"})
-    _, out, _ = run_redirect("pc", "--check")
+    _, out, _ = run_redirect("pc", "--check", "--from-host", "*")
 
     # Each list has 20 entries, and one line that counts the rest.
     assert out.count("needs a change: ") == 21
@@ -401,15 +425,18 @@ def test_add_skips_unrelated_files_unless_passed_explicitly(run_redirect):
         "php.ini": "[PHP]\n",
         "m.ini": "[SMTP]\n",
     }
-    write_pc_files(
-        unrelated_files
-        | {"Cam.ini": "[Window]\n[Database]\n", "empty.ini": "[License]\nSERVERNAME=\n"}
-    )
+    other_files = unrelated_files | {"Cam.ini": "[Window]\n[Database]\n"}
+    write_pc_files(other_files | {"Mill.ini": "[License]\n"})
 
-    _, out, _ = run_redirect("pc", "--add", "License")
-    assert {name: read_pc_file(name) for name in unrelated_files} == unrelated_files
-    assert "added SERVERNAME: Cam.ini (1 file, " in out
-    assert "replaced: '' (1 file, " in out
+    exit_code, out, err = run_redirect("pc", "--add", "License")
+    assert {name: read_pc_file(name) for name in other_files} == other_files
+    assert "added SERVERNAME: Mill.ini (1 file, " in out
+    # Cam.ini may or may not be a client's file.
+    assert exit_code == 1
+    assert '--ini-name "Cam.ini"' in err
+
+    run_redirect("pc", "--add", "License", "--ini-name", "Cam.ini")
+    assert NEW_TRIAD in read_pc_file("Cam.ini")
 
     run_redirect("pc/Desktop.ini", "--add", "License")
     assert NEW_TRIAD in read_pc_file("Desktop.ini")

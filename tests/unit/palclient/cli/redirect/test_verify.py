@@ -6,7 +6,7 @@ import pytest
 
 from palclient import cli
 from palclient.cli import verify
-from palclient.cli.redirect import borrowed_seats, tls_warning
+from palclient.cli.redirect import borrowed_seats, tls_check
 from palclient.models import Endpoint, NodeStatus, TriadStatus
 
 
@@ -29,7 +29,7 @@ def test_clients_tls_settings_are_tested_on_verified_port(tmp_path, monkeypatch,
     status = TriadStatus(nodes=(master,), master=master)
     monkeypatch.setattr(verify, "require_triad", Mock(return_value=status))
     query = Mock(return_value=status.nodes)
-    monkeypatch.setattr(tls_warning, "_query_servers", query)
+    monkeypatch.setattr(tls_check, "_query_servers", query)
     path = tmp_path / "palclient.ini"
     path.write_text("[License]\nSERVERNAME=27000@old\n")
 

@@ -1,4 +1,4 @@
-"""Warn when ``--verify`` passes, but the clients' own TLS settings do not fit the new servers.
+"""Check for ``--verify`` that the clients' own TLS settings fit the new servers.
 
 A client's user may be able to edit its file, so the file is not trusted: no path in it is touched
 unless it is beside the file. The servers only get status requests, which carry no access key.
@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import ssl
 import stat
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from itertools import islice
 from os.path import normpath
 from pathlib import Path
 from typing import NamedTuple
@@ -31,9 +31,10 @@ from palclient.redirect.file_batches import BatchLimits
 from palclient.redirect.results import FileChange, FileOutcome
 from palclient.redirect.worker_pool import TimeoutWorkerPool
 from palclient.text.excerpt import escape_unprintable
+from palclient.text.pem import read_pem
 from palclient.transport.tls import create_ca_context
 
-MAX_TESTED_FILES = 3
+MAX_PARALLEL_TESTS = 8
 
 _ClientFile = FileChange | FileOutcome
 
@@ -45,42 +46,64 @@ class _ClientTls(NamedTuple):
     ca_problem: str = ""
 
 
-def warn_about_tls_settings(
+class TlsMismatch(NamedTuple):
+    """A message about similar files. If none ``is_to_change``, they already name the servers."""
+
+    message: str
+    is_to_change: bool
+
+
+def find_tls_mismatches(
     files: Iterable[_ClientFile],
     endpoints: Mapping[str, str],
     limits: BatchLimits,
     paths: Sequence[str],
-) -> list[str]:
-    """Test the first files against their new servers, and return a warning for each mismatch.
+) -> list[TlsMismatch]:
+    """Test each distinct TLS configuration of ``files`` against their new servers.
 
-    Blocks for at most the path timeout and twice `TIMEOUT_S`. ``paths`` may configure a proxy.
-    ``endpoints`` maps each verified SERVERNAME, in lowercase, to its servers with their ports. A
-    search of the default ports could report the TLS failure of an unrelated service.
+    Blocks while it reads the files, and for at most twice `TIMEOUT_S` per test. ``paths`` may
+    configure a proxy. ``endpoints`` maps each verified SERVERNAME, in lowercase, to its servers
+    with their ports. A search of the default ports could report the TLS failure of an unrelated
+    service.
     """
-    sample = list(
-        islice((file for file in files if not is_value_path(file.path)), MAX_TESTED_FILES)
-    )
+    ini_files = [file for file in files if not is_value_path(file.path)]
+    by_ca_content: dict[bytes, _ClientTls] = {}
     pool: TimeoutWorkerPool[_ClientFile, _ClientTls | None]
-    pool = limits.pool(lambda file, _: _read_settings(file.path), lambda file: file.path)
-    pool.add_all(sample)
+    pool = limits.pool(
+        lambda file, _: _read_settings(file.path, by_ca_content), lambda file: file.path
+    )
+    pool.add_all(ini_files)
     settings = {file.path: tls for file, tls in pool.results() if isinstance(tls, _ClientTls)}
-    sample = [file for file in sample if file.path in settings]
+    groups = defaultdict[tuple[str, _ClientTls], list[_ClientFile]](list)
+    for file in ini_files:
+        if file.path in settings:
+            groups[file.new, settings[file.path]].append(file)
 
-    def find_problem(file: _ClientFile) -> str:
-        servers = endpoints.get(str(parse_servername(file.new)).lower(), file.new)
-        return _find_problem(servers, settings[file.path], paths)
+    def find_problem(group: tuple[str, _ClientTls]) -> str:
+        value, tls = group
+        return _find_problem(endpoints.get(str(parse_servername(value)).lower(), value), tls, paths)
 
-    with ThreadPoolExecutor(MAX_TESTED_FILES) as executor:
-        problems = executor.map(find_problem, sample)
+    with ThreadPoolExecutor(MAX_PARALLEL_TESTS) as executor:
+        problems = executor.map(find_problem, groups)
     return [
-        escape_unprintable(f"{file.path}: {problem}")
-        for file, problem in zip(sample, problems, strict=True)
+        _make_mismatch(group, problem)
+        for group, problem in zip(groups.values(), problems, strict=True)
         if problem
     ]
 
 
-def _read_settings(path: str) -> _ClientTls | None:
-    """Return a file's TLS settings, or None if they are unreadable, invalid or inherited."""
+def _make_mismatch(files: Sequence[_ClientFile], problem: str) -> TlsMismatch:
+    changes = [file for file in files if isinstance(file, FileChange)]
+    first, *others = changes or files
+    location = f"{first.path} and {len(others)} more" if others else first.path
+    return TlsMismatch(escape_unprintable(f"{location}: {problem}"), is_to_change=bool(changes))
+
+
+def _read_settings(path: str, by_ca_content: dict[bytes, _ClientTls]) -> _ClientTls | None:
+    """Return a file's TLS settings, or None if they are unreadable, invalid or inherited.
+
+    Copies of one CA file share their entry in ``by_ca_content``, and so compare equal.
+    """
     try:
         document = read_ini(path)
     except ConfigError:
@@ -94,7 +117,10 @@ def _read_settings(path: str) -> _ClientTls | None:
         return _ClientTls(trust=False)
     if ca_path := _find_file_beside(path, ca_file):
         try:
-            return _ClientTls(trust=create_ca_context(str(ca_path)))
+            content = read_pem(str(ca_path), "CA certificate file")
+            return by_ca_content.get(content) or by_ca_content.setdefault(
+                content, _ClientTls(trust=create_ca_context(str(ca_path)))
+            )
         except ConfigError as error:
             cause = error.__cause__
             # If the file cannot be read, that may only apply to this account.

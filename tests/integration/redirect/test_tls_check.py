@@ -1,4 +1,4 @@
-"""``redirect --verify`` warns if the clients' TLS settings do not fit the new servers."""
+"""``redirect --verify`` refuses clients whose TLS settings do not fit the new servers."""
 
 import json
 import os
@@ -12,7 +12,7 @@ import trustme
 
 from fakeserver.http.ports import ReservedPort
 from palclient import cli
-from palclient.cli.redirect import tls_warning
+from palclient.cli.redirect import tls_check
 from palclient.errors import ConfigError
 from tests.support.installation import KEY
 from tests.support.stubs import faulty_servers
@@ -69,8 +69,8 @@ class Fleet:
         return "".join(self._capsys.readouterr())
 
     def list_notes(self, *options):
-        """Return the warnings of a dry run."""
-        output = self.redirect("--json", "--dry-run", *options)
+        """Return the warnings of a dry run that ``--force`` lets continue."""
+        output = self.redirect("--json", "--dry-run", "--force", *options)
         return json.JSONDecoder().raw_decode(output)[0]["notes"]
 
 
@@ -129,7 +129,7 @@ def test_ca_file_that_administrator_cannot_read_causes_no_warning(fleet, monkeyp
     fleet.add_client("CAFILE=good.pem")
     error = ConfigError("cannot be read")
     error.__cause__ = PermissionError()
-    monkeypatch.setattr(tls_warning, "create_ca_context", Mock(side_effect=error))
+    monkeypatch.setattr(tls_check, "create_ca_context", Mock(side_effect=error))
     assert fleet.list_notes() == []
 
 
@@ -151,15 +151,26 @@ def test_settings_that_may_work_on_client_cause_no_warning(fleet, settings):
     assert fleet.list_notes() == []
 
 
-def test_every_mode_warns_and_keeps_its_exit_code(fleet):
+def test_mismatch_changes_nothing_without_force(fleet):
     fleet.start_server(has_tls=False)
-    path = fleet.add_client("CAFILE=good.pem")
-    warning = f"warning: {path}: this client requires TLS"
-    assert warning in fleet.redirect("--dry-run")
-    assert warning in fleet.redirect("--check", exit_code=3)
-    assert warning in fleet.redirect()
+    suitable = [fleet.add_client("", f"pc{number}") for number in range(4)]
+    path = fleet.add_client("CAFILE=good.pem", "pc9")
+    problem = f"{path}: this client requires TLS"
+    for options in (["--dry-run"], ["--check"], []):
+        assert problem in fleet.redirect(*options, exit_code=2)
+    assert all("27000@old" in file.read_text() for file in (*suitable, path))
+
+    assert f"warning: {problem}" in fleet.redirect("--force")
     assert fleet.servername in path.read_text()
-    assert warning in fleet.redirect("--check")
+
+
+def test_mismatch_of_redirected_client_does_not_block_others(fleet):
+    fleet.start_server(has_tls=False)
+    finished = fleet.add_client("TLS=yes")
+    finished.write_text(finished.read_text().replace("27000@old", fleet.servername))
+    path = fleet.add_client("", "pc2")
+    assert f"warning: {finished}: this client requires TLS" in fleet.redirect()
+    assert fleet.servername in path.read_text()
 
 
 def test_server_without_port_is_tested_on_port_that_verification_found(fleet, monkeypatch):
@@ -173,17 +184,21 @@ def test_server_without_port_is_tested_on_port_that_verification_found(fleet, mo
     assert f"is required by {fleet.server.port}@127.0.0.1" in note
 
 
-def test_only_three_files_are_tested(fleet):
-    fleet.start_server(has_tls=False)
-    for number in range(5):
+def test_each_distinct_ca_file_is_tested_once(fleet):
+    fleet.start_server(has_tls=True)
+    for number in range(6):
         fleet.add_client("CAFILE=good.pem", f"pc{number}")
-    assert len(fleet.list_notes()) == 3
+    for name in ("pc4", "pc5"):
+        OTHER_CA.cert_pem.write_to_path(fleet.directory / name / "good.pem")
+    [note] = fleet.list_notes()
+    assert note.startswith(f"{fleet.directory / 'pc4' / 'palclient.ini'} and 1 more: ")
+    assert len(fleet.server.requests) == 2  # the administrator's, and one with the right CA
 
 
 def test_server_that_closes_every_connection_is_not_said_to_require_tls(fleet):
     fleet.serve(lambda _: None)
     fleet.add_client("")
-    assert fleet.list_notes("--force") == []
+    assert fleet.list_notes() == []
 
 
 def test_no_access_key_is_sent(fleet, monkeypatch):
@@ -208,7 +223,7 @@ def test_ca_file_that_is_no_regular_file_beside_ini_file_is_not_touched(
     path.with_name("link.pem").symlink_to(outside / "ca.pem")
     os.mkfifo(path.with_name("pipe.pem"))
     opened = []
-    monkeypatch.setattr(tls_warning, "create_ca_context", opened.append)
+    monkeypatch.setattr(tls_check, "create_ca_context", opened.append)
     assert fleet.list_notes() == []
     assert opened == []
 
@@ -217,7 +232,7 @@ def test_unresponsive_ca_file_is_abandoned_after_path_timeout(fleet, monkeypatch
     fleet.start_server(has_tls=False)
     fleet.add_client("CAFILE=good.pem")
     released = threading.Event()
-    monkeypatch.setattr(tls_warning, "create_ca_context", lambda _: released.wait(8) or True)
+    monkeypatch.setattr(tls_check, "create_ca_context", lambda _: released.wait(8) or True)
     try:
         assert fleet.list_notes("--path-timeout", "0.1") == []
     finally:
