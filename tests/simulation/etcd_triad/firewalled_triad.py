@@ -52,7 +52,7 @@ class FirewalledTriad:
         client.on_event = lambda _, event: self.events.append(event)
         history.clients.append(client)
         for server in history.nodes:
-            server.released_clients.add(client.name)
+            server.unrelayed_clients.add(client.name)
         return client
 
     def add_client_behind(self, balancer):

@@ -147,7 +147,7 @@ class EtcdTriadSimulation(BaseTriadSimulation):
         for server in self.nodes:
             server.peers = self.nodes
             # Clients that cannot be relayed keep the handovers under test.
-            server.released_clients = {client.name for client in self.clients[: seed % 3]}
+            server.unrelayed_clients = {client.name for client in self.clients[: seed % 3]}
             server.skew_s = rng.uniform(-1, 1) * profile.skew_s
             server.after_step = self.checks.after_node
             server.on_term = self.checks.on_term

@@ -49,8 +49,8 @@ class SimulatedTriadServer:
         skew_s: The error of its wall clock.
         on_term: Called when it begins to serve a term.
         connected_clients: The names of the clients that have a keep-alive connection to it.
-        released_clients: The names of the clients that behave as in 0.9.0, because their requests
-            for a relay and this server's offers are removed.
+        unrelayed_clients: The names of the clients whose requests for a relay, and this server's
+            offers, are removed.
     """
 
     disk = SimpleNamespace(has_lost_records=False)
@@ -92,7 +92,7 @@ class SimulatedTriadServer:
         # Checkouts that may have been served after their client stopped waiting.
         self.late_checkout_ids = set()
         self.connected_clients = set()
-        self.released_clients = set()
+        self.unrelayed_clients = set()
         self._open_requests = {}
         self._disconnected = set()
         self._checkout_ids = {}
@@ -320,7 +320,7 @@ class SimulatedTriadServer:
                 self.connected_clients.discard(client)
 
             is_encoded = not isinstance(request, UnencodedRequest)
-            if call.park_s and is_encoded and client not in self.released_clients:
+            if call.park_s and is_encoded and client not in self.unrelayed_clients:
                 headers = [(name.lower().encode(), text.encode()) for name, text in request.headers]
                 raw = RawRequest(
                     request.method, request.target, headers, request.body, "", uses_tls=False
@@ -337,7 +337,7 @@ class SimulatedTriadServer:
         if request is None or future.cancelled():
             return
         response = future.result()
-        if request.key[0] not in self.released_clients:
+        if request.key[0] not in self.unrelayed_clients:
             response = self.node.offer_relay(response, request.call, [])
         status = response.status
         body = {**self.node.common_response_fields(), **response.body}

@@ -51,7 +51,7 @@ class Machine(NamedTuple):
     firewall: dict[str, str]
     blocked_s: float = 0.0
     has_dns_name: bool = False
-    is_released: bool = False
+    omits_relay: bool = False
     forgotten_s: float = inf  # When a NAT router drops its idle connections.
 
     @property
@@ -89,11 +89,11 @@ class SiteOutcome:
 
 def generate_site(seed):
     rng = random.Random(seed)
-    released_share = rng.choice((0, 0, 0, 0.3, 0.3, 0.6, 1))
-    machines = [_generate_machine(rng, released_share) for _ in range(rng.randint(1, 9))]
+    unrelayed_share = rng.choice((0, 0, 0, 0.3, 0.3, 0.6, 1))
+    machines = [_generate_machine(rng, unrelayed_share) for _ in range(rng.randint(1, 9))]
     if rng.random() < 0.5:  # Somebody who reaches every server holds a seat throughout.
         machines.append(
-            Machine(SERVERS, (Job(START_S, END_S),), {}, is_released=released_share == 1)
+            Machine(SERVERS, (Job(START_S, END_S),), {}, omits_relay=unrelayed_share == 1)
         )
     outages = [
         Outage(rng.choice(SERVERS), rng.choice(("crash", "stop", "pause")), at + rng.random() * 15)
@@ -104,7 +104,7 @@ def generate_site(seed):
     return Site(seed, machines, outages, no_relay)
 
 
-def _generate_machine(rng, released_share):
+def _generate_machine(rng, unrelayed_share):
     shuffled = tuple(rng.sample(SERVERS, 3))
     servers, has_dns_name = rng.choice(
         [
@@ -125,7 +125,7 @@ def _generate_machine(rng, released_share):
         firewall={name: rng.choice((DROP, REFUSE)) for name in blocked},
         blocked_s=rng.choice((0.0, rng.uniform(START_S, END_S / 2))),
         has_dns_name=has_dns_name,
-        is_released=rng.random() < released_share,
+        omits_relay=rng.random() < unrelayed_share,
         forgotten_s=rng.choice((inf, inf, rng.uniform(START_S, END_S))),
     )
 
@@ -164,8 +164,8 @@ def _schedule_machine(history, index, machine, outcome):
     servers = [history.nodes[SERVERS.index(name)] for name in machine.servers]
     client = SiteClient(history, servers, firewall={}, has_dns_name=machine.has_dns_name)
     history._attach_checks(client)
-    for server in history.nodes if machine.is_released else ():
-        server.released_clients.add(client.name)
+    for server in history.nodes if machine.omits_relay else ():
+        server.unrelayed_clients.add(client.name)
     world.at(machine.blocked_s, partial(client.firewall.update, machine.firewall))
     world.at(machine.forgotten_s, client.forget_connections)
     jobs_by_id = {}
@@ -226,7 +226,7 @@ def _is_promised_service(site, machine, job):
 
 def _list_relays(site, machine):
     """Return the servers through which a machine can reach either master."""
-    can_relay = not machine.is_released and site.no_relay.isdisjoint(CANDIDATES)
+    can_relay = not machine.omits_relay and site.no_relay.isdisjoint(CANDIDATES)
     return machine.reachable - site.no_relay if can_relay else set()
 
 
@@ -241,7 +241,7 @@ def _must_be_stable(site):
         for machine in site.machines
         if len(machine.servers) > 1 and (primary in machine.firewall or machine.forgotten_s < inf)
     ]
-    can_relay = not site.no_relay and not any(machine.is_released for machine in relayed)
+    can_relay = not site.no_relay and not any(machine.omits_relay for machine in relayed)
     return has_user and can_relay and len(relayed) < 5 and not site.outages
 
 
@@ -276,7 +276,7 @@ def compare_site(seed):
         if (index, job) not in baseline.failures:
             regressions.append(f"{description}, {_explain_regression(site, machine)}")
     is_changed = (outcome.failures, outcome.masters) != (baseline.failures, baseline.masters)
-    if is_changed and all(machine.is_released for machine in site.machines):
+    if is_changed and all(machine.omits_relay for machine in site.machines):
         violations.append("compatibility: relaying affects a site where nobody asks for it")
     if _must_be_stable(site) and len(outcome.masters) > 1:
         violations.append(f"stability: the masters were {outcome.masters}")

@@ -1,7 +1,7 @@
 """A master that clients cannot reach steps aside, and harmless situations leave it alone.
 
 These tests run the real servers and client flows on a virtual clock, with the default TTL. The
-clients do not ask for a relay, like those of 0.9.0.
+clients do not ask for a relay.
 """
 
 from contextlib import ExitStack
@@ -296,8 +296,7 @@ def test_round_robin_load_balancer_causes_no_election(triad):
 def test_stale_load_balancer_after_failback_causes_no_election(triad):
     """The primary becomes master again, but a load balancer still forwards to the secondary.
 
-    The failed checkout must not make the primary hand over as if it were unreachable. A 0.8.0
-    client with one DNS name for all servers behaves like this balancer.
+    The failed checkout must not make the primary hand over as if it were unreachable.
     """
     triad.primary.stop()
     backend = triad.secondary

@@ -122,7 +122,7 @@ def test_client_rejects_grants_from_deposed_master(history, reaches_tertiary):
 
     deposed.receive_request = grant_everything
     # Cut the client off from the real master, the secondary, and from relays to it.
-    history.nodes[2].released_clients.add(client.name)
+    history.nodes[2].unrelayed_clients.add(client.name)
     unreachable = ["secondary"] if reaches_tertiary else ["secondary", "tertiary"]
     history.world.network.cut_links.update((client.name, name) for name in unreachable)
     assert "stale master" in str(checkout_error(history, client, timeout_s=40))

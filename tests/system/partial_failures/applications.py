@@ -1,4 +1,4 @@
-"""The applications of one client machine, as a script that also runs on released clients.
+"""The applications of one client machine, as a script.
 
 Some hold every seat of POOL, one competes for them, and a new one checks out SPARE every second.
 Each line of output is an event: its kind, a `time.monotonic` value, and any details.
@@ -11,6 +11,7 @@ import time
 from contextlib import suppress
 
 from palclient import Client, PalError
+from palclient.core import protocol
 
 MAX_RUN_TIME_S = 900
 
@@ -18,6 +19,16 @@ MAX_RUN_TIME_S = 900
 def report(kind, at, detail=""):
     """Print an event in a single write, so that the lines of different threads do not mix."""
     os.write(1, f"{kind} {at:.2f} {detail!r}\n".encode())
+
+
+def omit_relay_header():
+    """Imitate a client that does not implement relaying, which the protocol makes optional."""
+    make_request = protocol.HttpRequest
+
+    def make_unrelayed_request(*, headers=(), **fields):
+        return make_request(headers=tuple(pair for pair in headers if pair[0] != "Relay"), **fields)
+
+    protocol.HttpRequest = make_unrelayed_request
 
 
 def run_new_application(servers):
@@ -58,4 +69,6 @@ def main(servers, seats):
 
 
 if __name__ == "__main__":
+    if "--no-relay" in sys.argv:
+        omit_relay_header()
     main(sys.argv[1], int(sys.argv[2]))

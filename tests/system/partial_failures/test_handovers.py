@@ -4,7 +4,7 @@ import pytest
 
 from tests.system.partial_failures.faults import TO_ETCD_PORTS, TO_LICENSE_PORT
 from tests.system.partial_failures.triad import wait_for
-from tests.system.partial_failures.workload import ClientWorkload, unrelayed_source
+from tests.system.partial_failures.workload import ClientWorkload
 
 pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(300)]
 
@@ -19,7 +19,7 @@ def ttl_s():
 
 def test_master_hands_over_when_clients_cannot_reach_it(triad, watch):
     triad.start()
-    workload = ClientWorkload(triad, source=unrelayed_source())
+    workload = ClientWorkload(triad, can_relay=False)
     triad.primary.filter_packets(f"{TO_LICENSE_PORT} drop")
     watch(workload).assert_served(MAX_GAP_S)
     wait_for(triad.secondary.is_master, "the secondary is the master")

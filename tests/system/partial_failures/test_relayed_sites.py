@@ -5,7 +5,7 @@ import pytest
 from tests.support.processes.children import PythonProcess
 from tests.system.partial_failures.faults import TO_LICENSE_PORT, block_license_port
 from tests.system.partial_failures.triad import LICENSE_PORT, SERVERNAME, wait_for
-from tests.system.partial_failures.workload import MAX_GAP_S, ClientWorkload, unrelayed_source
+from tests.system.partial_failures.workload import MAX_GAP_S, ClientWorkload
 
 pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.timeout(400)]
 
@@ -24,8 +24,8 @@ with Client(sys.argv[1], timeout=30) as client, client.checkout("POOL") as lease
 def test_office_that_lists_only_primary_is_served_after_handover(triad, watch):
     block_license_port(triad.primary, triad.clients[1])
     triad.start()
-    ClientWorkload(triad, host="pc2", seats=0, source=unrelayed_source())
-    wait_for(triad.secondary.is_master, "an older client moves the master")
+    ClientWorkload(triad, host="pc2", seats=0, can_relay=False)
+    wait_for(triad.secondary.is_master, "an unrelayed client moves the master")
     watch(ClientWorkload(triad, servers=f"{LICENSE_PORT}@lic1")).assert_served(MAX_GAP_S)
     assert "is being relayed by 27000@lic1" in triad.secondary.output
 

@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.support.etcd.cluster import RestartableProcess
-from tests.support.releases import CURRENT_SOURCE, release_source
 from tests.system.partial_failures.triad import POLL_INTERVAL_S, POOL_SEATS, SERVERNAME, wait_for
 
 MAX_GAP_S = 30
@@ -19,11 +18,6 @@ STEADY_PERIOD_S = 12.0
 """Outlasts an etcd lease and a handover, which can interrupt service well after the fault."""
 
 MAX_STEADY_GAP_S = 2.5
-
-
-def unrelayed_source():
-    """Return the last release whose clients never ask for a relay, and so need a handover."""
-    return release_source("e4a3cadc")
 
 
 class WorkloadResult(NamedTuple):
@@ -48,20 +42,19 @@ class WorkloadResult(NamedTuple):
 class ClientWorkload:
     """Starts the applications on a client machine. They run until the triad is closed."""
 
-    def __init__(
-        self, triad, *, host="pc1", source=CURRENT_SOURCE, servers=SERVERNAME, seats=POOL_SEATS
-    ):
+    def __init__(self, triad, *, host="pc1", can_relay=True, servers=SERVERNAME, seats=POOL_SEATS):
         """Start the client applications on ``host``, and wait for their first checkout attempt.
 
-        They hold ``seats`` seats, and import palclient from the source tree ``source``.
+        They hold ``seats`` seats. Without ``can_relay``, only a handover brings them to a master.
         """
         self._ttl_s = triad.ttl_s
         script = Path(__file__).with_name("applications.py")
         # Linux shares the CPU among sessions, so setsid keeps the servers from starving clients.
         machine = triad.network.machines[host]
-        command = machine.command("setsid", sys.executable, script, servers, seats)
+        flags = [] if can_relay else ["--no-relay"]
+        command = machine.command("setsid", sys.executable, script, servers, seats, *flags)
         self._program = RestartableProcess(command, triad.directory / host)
-        self._program.environment = triad.client_settings | {"PYTHONPATH": str(source.directory)}
+        self._program.environment = triad.client_settings
         triad.cleanup.callback(self._program.kill)
         self._program.restart()
         wait_for(lambda: self.times_of("granted") or self.times_of("failed"), "the first checkout")
