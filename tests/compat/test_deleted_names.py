@@ -1,6 +1,6 @@
 """What ``keep-names`` stored in release 0.16.0, the first to have it, still opens whole.
 
-That release only added values to existing formats, so it is run here instead of having fixtures.
+That release only added values to existing formats, so a single server's files come from running it.
 """
 
 import json
@@ -11,7 +11,7 @@ from datetime import timedelta
 import pytest
 
 from palserver.history.usage_counter import local_day
-from tests.compat.stored_state import is_json_subset
+from tests.compat.stored_state import is_json_subset, read_metadata
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S
 from tests.support.old_names import (
     files_naming,
@@ -28,8 +28,14 @@ from tests.support.processes.released_servers import (
     run_admin_command,
     run_installed_palserver,
     versioned_triad,
+    write_etcd_keys,
 )
-from tests.support.releases import CURRENT_SOURCE, release_source
+from tests.support.releases import (
+    CURRENT_SOURCE,
+    LATEST_RELEASE,
+    STORED_FIXTURES_DIR,
+    release_source,
+)
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(400)]
 
@@ -125,31 +131,33 @@ def test_warning_stored_without_holders_survives_upgrade(tmp_path):
         assert "lose G" in server.start().warnings()
 
 
-def test_upgraded_server_agrees_with_release_and_reads_its_backups(tmp_path):
-    with versioned_triad(tmp_path, release_source(FIRST_RELEASE)) as triad:
-        primary, secondary, tertiary = triad.nodes
+def test_report_includes_deleted_names_from_released_etcd_backups(tmp_path):
+    """``programs/store_deleted_names.py`` wrote the fixture. Only etcd has its servers' usage."""
+    path = STORED_FIXTURES_DIR / FIRST_RELEASE / "deleted-names.json"
+    metadata, clock_offset_s = read_metadata(path)
+    with versioned_triad(tmp_path, CURRENT_SOURCE, clock_offset_s) as triad:
+        write_etcd_keys(triad, metadata["etcd"])
+        triad.start()
+        assert count_checkouts_by_user(read_json(triad.primary, "report")) == {"(deleted)": 3}
+
+
+def test_upgraded_server_agrees_with_latest_release_on_keep_names(tmp_path):
+    """A server only deletes names while its peers publish the same value."""
+    with versioned_triad(tmp_path, release_source(LATEST_RELEASE)) as triad:
+        primary, _, tertiary = triad.nodes
+        install_version(CURRENT_SOURCE, tertiary)
         for node in triad.nodes:
             node.state_dir.mkdir(mode=0o700)
             store_day(node.state_dir, days_ago(40), "olduser")
             skip_grace_period(node)
             node.command.append("--keep-names=30")
-        triad.start(primary, secondary)
-        for node in (primary, secondary):
+        triad.start()
+        for node in triad.nodes:
             wait_for_deletion(node, 30)
-
-        # A server only deletes names while its peers publish the same value.
-        install_version(CURRENT_SOURCE, tertiary)
-        triad.start(tertiary)
-        wait_for_deletion(tertiary, 30)
         for node in (primary, tertiary):
             result = run_installed_palserver(node, "reread", "--state-dir", node.state_dir)
             assert result.returncode == 0, result.stderr
             assert "no names" not in result.stderr
-
-        # Now only etcd has the usage of the release's servers.
-        primary.stop()
-        secondary.stop()
-        assert count_checkouts_by_user(read_json(tertiary, "report")) == {"(deleted)": 3}
 
         primary.command[-1] = "--keep-names=60"
         primary.restart()
