@@ -4,11 +4,13 @@ import sys
 import time
 import uuid
 from http.client import HTTPException
+from pathlib import Path
 
 from palserver.model.roles import ROLES
 from tests.support.etcd.cluster import HOST, RestartableProcess, free_port
 from tests.support.processes.children import PythonProcess, wait_until
 from tests.support.processes.servers import ProtocolClient, new_checkout_id, run_palserver
+from tests.support.releases import SourceTree
 from tests.system.chaos.client_process import StuckError
 
 TRIAD_TIMEOUT_S = 90.0
@@ -36,6 +38,12 @@ class TriadServer(RestartableProcess, ProtocolClient):
         except (OSError, HTTPException):
             assert self.is_running, self.output
             return {}
+
+    def assert_selected_version(self):
+        """Fail if a server of a mixed triad runs other code than its PYTHONPATH selects."""
+        if directory := self.environment.get("PYTHONPATH"):
+            version = SourceTree(Path(directory)).version
+            assert self.status()["software"] == f"palserver/{version}"
 
     def warnings(self):
         """Return the warnings in the server's status, joined into one string."""
@@ -114,7 +122,10 @@ class PalserverTriad:
         """Start or restart servers, by default all; return the master."""
         for node in nodes or self.nodes:
             node.restart()
-        return self.wait_until_serving()
+        master = self.wait_until_serving()
+        for node in nodes or self.nodes:
+            node.assert_selected_version()
+        return master
 
     def send_to_master(self, send_request):
         """Call ``send_request(master)`` and return its response, retrying during elections."""
