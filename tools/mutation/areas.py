@@ -123,7 +123,6 @@ AREAS = {
             "tests/unit/palclient/cli/redirect/test_registry.py",
             "tests/unit/palclient/test_secrecy.py",
             "tests/integration/redirect",
-            "tests/compat/test_legacy_names.py",
         ],
     ),
     "handlers": Area(

@@ -102,7 +102,7 @@ def _parse_identity(response: Mapping[str, Any]) -> tuple[str, str]:
     """Extract a standalone server's host ID and public key from its status; "" where unknown.
 
     Servers that sign responses include their license, whose first line has both values. Other
-    servers report only ``hostid``, and only from release 0.7.0 on.
+    servers report at most ``hostid``.
     """
     first_line = response.get("license", "").partition("\n")[0]
     line = escape_unprintable(first_line, limit=MAX_SERVER_LINE_LENGTH)

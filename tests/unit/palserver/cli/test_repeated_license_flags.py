@@ -1,7 +1,4 @@
-"""Repeated ``--license`` flags.
-
-Release 0.2.0 used only the last one. Every command line that worked then must still work.
-"""
+"""Repeated ``--license`` flags. The last file must be valid, and the others may be skipped."""
 
 from dataclasses import replace
 

@@ -238,7 +238,7 @@ def test_prose_prefix_is_stripped_only_if_signature_verifies(floating):
 
 
 def test_prose_prefix_is_not_stripped_from_file_without_errors():
-    """The prefix disables the first feature, CAM. Release 0.3.0 reads only FEA, and so must we."""
+    """The prefix disables the first feature, CAM. The file is valid, so it stays so."""
     license_file = read_license_file(f"Cancelled: {make_license(floating=False)}".encode())
     assert [line.name for line in license_file.features] == ["FEA"]
     assert license_file.errors == ()

@@ -41,7 +41,7 @@ def test_superseded_line_is_omitted_and_continued_line_is_joined():
 def test_larger_package_comes_first_only_if_it_retains_original_seats(
     config_dir, original, later, expected
 ):
-    """Clients up to release 0.3.0 read only the first definition of a package."""
+    """Servers only relay for a peer whose text is identical, so the order is fixed."""
     for name, components in ("a.lic", original), ("b.lic", later):
         config_dir.write_license(
             f'PACKAGE S acme 1.0 COMPONENTS="{components}"',

@@ -72,7 +72,7 @@ def test_single_row_missing_from_watch_forces_reload(writes):
 
 
 def test_writes_without_row_count_are_applied_without_reload(writes):
-    """A master of release 0.2 does not record how many rows it writes."""
+    """Only writes of seats record their number of rows."""
     events = [event for event in make_watch_events(*writes) if event.key != WRITE_SIZE_KEY]
     assert _can_apply_incrementally(SeatTableLineage(), events)
 
