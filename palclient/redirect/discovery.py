@@ -160,10 +160,13 @@ def _visit_explicit(candidate: CandidatePath, request: ServerNameEditOptions) ->
     path = candidate.path
     if not path:
         return VisitResult(results=(make_failure_outcome(path, ValueError("the name is empty")),))
-    # A retry does not search the siblings by which the mount point was recognized.
-    if candidate.was_offline and (mount_point := find_empty_ancestor(path)):
+    is_directory = os.path.isdir(path)
+    # A retry does not search the siblings by which a mount point is recognized. A share that did
+    # not respond may also have been unmounted since.
+    may_be_offline = candidate.was_offline or (candidate.is_discovered and is_directory)
+    if may_be_offline and (mount_point := find_empty_ancestor(path)):
         return VisitResult(results=(make_mount_point_outcome(path, mount_point),))
-    if os.path.isdir(path):
+    if is_directory:
         directory = CandidatePath(
             order=candidate.order,
             path=path,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
@@ -149,8 +150,8 @@ def refuse_change(
     if not is_selected and not choose_classification(classifications).is_license:
         reason = (
             f"'{value}' is kept, because nothing shows that it is a license server. If it is,"
-            f' select the file with --ini-name "{format_excerpt(file.name)}" or --from "{value}".'
-            " Otherwise, select your own files with --ini-name"
+            f" select the file with --ini-name {_quote(file.name, 'NAME')} or --from"
+            f" {_quote(change.old, 'VALUE')}. Otherwise, select your own files with --ini-name"
         )
         return replace(outcome, reason=reason)
     # Clients reject a file whose sections disagree, so changing only one is not an option.
@@ -174,10 +175,16 @@ def refuse_add(path: str, file: LazyIniFile, request: ServerNameEditOptions) -> 
         return None
     reason = (
         "SERVERNAME is not added, because nothing shows that this is a license client's file. If it"
-        f' is, select it with --ini-name "{format_excerpt(file.name)}". Otherwise, select your own'
+        f" is, select it with --ini-name {_quote(file.name, 'NAME')}. Otherwise, select your own"
         " files with --ini-name"
     )
     return FileOutcome(path=path, status=Status.FAILED, why=Why.AMBIGUOUS, reason=reason)
+
+
+def _quote(text: str, placeholder: str) -> str:
+    """Quote a file's name or value for a command, unless some shell might interpret it."""
+    is_plain = re.fullmatch(r"[\w@.,: -]+", text) and format_excerpt(text) == text
+    return f'"{text}"' if is_plain else placeholder
 
 
 def warn_if_ambiguous(

@@ -26,6 +26,7 @@ from palclient.errors import ConfigError
 from palclient.formats.ini import read_ini
 from palclient.formats.registry_names import is_value_path
 from palclient.formats.servername import parse_servername
+from palclient.formats.tls_aliases import find_tls_aliases
 from palclient.models import NodeStatus
 from palclient.redirect.file_batches import BatchLimits
 from palclient.redirect.results import FileChange, FileOutcome
@@ -109,8 +110,11 @@ def _read_settings(path: str, by_ca_content: dict[bytes, _ClientTls]) -> _Client
     except ConfigError:
         return None
     # Not `read_tls_settings`, which looks up the CA file's path, even on another computer's share.
+    switch_alias, ca_alias = find_tls_aliases(document)
     ca_file = get_value(document, CA_FILE)
-    tls_value = get_value(document, TLS).lower() or ("yes" if ca_file else "no")
+    tls_value = get_value(document, TLS).lower() or ("yes" if ca_file or switch_alias else "no")
+    if ca_alias is not None:
+        ca_file = ca_alias.value
     if tls_value not in TRUE_VALUES | FALSE_VALUES or inherits_site_settings(document):
         return None
     if tls_value in FALSE_VALUES:

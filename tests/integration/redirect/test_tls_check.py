@@ -99,6 +99,8 @@ def fleet(tmp_path, monkeypatch, capsys):
         ("TLS=yes", False, "requires TLS, which is not enabled on"),
         ("CAFILE=good.pem", False, "requires TLS, which is not enabled on"),
         (r"CAFILE=C:\certs\ca.pem", False, "requires TLS, which is not enabled on"),
+        ("UseTLS=yes", False, "requires TLS, which is not enabled on"),
+        ("CA_FILE=other.pem", True, "unknown issuer"),
         ("", True, "does not use TLS, which is required by"),
         ("TLS=off\nCAFILE=good.pem", True, "does not use TLS, which is required by"),
         ("CAFILE=other.pem", True, "unknown issuer"),
@@ -138,6 +140,7 @@ def test_ca_file_that_administrator_cannot_read_causes_no_warning(fleet, monkeyp
     [
         "CAFILE=good.pem",
         "TLS=yes",
+        "UseTLS=yes",
         r"CAFILE=C:\ProgramData\other.pem",
         "CAFILE=/etc/company/other.pem",
         r"CAFILE=certs\other.pem",

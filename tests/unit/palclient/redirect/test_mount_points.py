@@ -81,6 +81,11 @@ def test_retry_fails_until_computer_is_back(paths, option):
     assert "1@new" in Path("pcs/off/app/palclient.ini").read_text()
 
 
+def test_retry_fails_if_unresponsive_share_has_been_unmounted():
+    add_file("report.csv", "path,status,why,found_by\npcs/off,failed,silent,search\n")
+    assert main(["--only-failed", "report.csv", "--to", "1@new"]) == 1
+
+
 def test_retry_of_pattern_selects_no_other_files():
     assert main(["pcs/*/app/*.ini", "--to", "1@new", "--report", "report.csv"]) == 1
     add_file("pcs/off/app/palclient.ini")

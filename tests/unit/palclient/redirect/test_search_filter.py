@@ -119,6 +119,12 @@ def test_ambiguous_file_fails_until_suggested_option_selects_it(run_redirect, op
     assert NEW_TRIAD in read_pc_file("backup.ini")
 
 
+def test_suggested_options_omit_text_with_shell_syntax():
+    write_pc_files({"a&b.ini": "[Agent]\nServerName=$HOST\n"})
+    (outcome,) = plan_redirect("pc", to=NEW_TRIAD).outcomes
+    assert "--ini-name NAME or --from VALUE." in outcome.reason
+
+
 @pytest.mark.parametrize("options", [{}, {"add": "License"}, {"ini_names": "palclient.ini"}])
 @pytest.mark.parametrize("value", ["", '" "'])
 def test_search_skips_empty_value(value, options):
