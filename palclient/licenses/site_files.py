@@ -14,7 +14,7 @@ from palclient.licenses.file.lexer import SIZE_LIMIT_BYTES
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.server_lines import VendorLine
-from palclient.licenses.options.reader import is_options_text
+from palclient.licenses.options.reader import is_options_text, read_options_file
 from palclient.licenses.validation import FileDiagnostic
 from palclient.text.diagnostics import Diagnostic
 from palclient.text.excerpt import format_excerpt
@@ -27,6 +27,8 @@ MAX_MISNAMED = 10  # the number of misnamed options files to report per vendor
 _NO_RULES_PREFIX = "No access rules are in effect: "
 _TEXT_SUFFIXES = frozenset({".opt", ".opts", ".options", ".txt", ".dat", ".cfg", ".conf", ".ini"})
 _PROGRAM_SUFFIXES = frozenset({".exe", ".bat", ".bin", ".sh"})
+# What follows the vendor in a name that was meant as VENDOR.opt. Editors add the last extension.
+_MISNAMED_ENDING = r"\.opt(s|ions?)?(\.(opt|txt|text|rtf|docx?))*"
 # What follows the vendor in a daemon's name, such as a version or a platform: acmed, acme-11.2_x64.
 _DAEMON_ENDING = r"([-_.0-9dvx]|aarch|amd|arm|daemon|i[36]?86|linux|lm|lsb|mac|win)*"
 
@@ -239,6 +241,31 @@ def explain_ignored_options(
                 if path not in reported:
                     reported.add(path)
                     yield f"{prefix}{format_excerpt(path.name)} is not read; {reason}.", ""
+
+
+def find_misnamed_options(licenses: Sequence[LicenseFile]) -> dict[str, str]:
+    """Return the files that were plainly meant as the options file, with the cure for each.
+
+    Call this if there is no options file. Unlike `explain_ignored_options`, it omits doubtful
+    cases, such as ``other.opt`` or ``acme.opt.bak``, so its results justify a refusal.
+    """
+    cures = {}
+    _, default_paths = list_options_files(licenses)
+    for expected in map(Path, default_paths):
+        pattern = re.escape(expected.stem) + _MISNAMED_ENDING
+        with suppress(OSError):
+            for path in _list_misnamed_options(expected, ()):
+                if re.fullmatch(pattern, path.name, re.IGNORECASE) and path.is_file():
+                    cures[str(path)] = f"Rename it to {expected.name}, or remove it."
+    for misplaced in _list_misplaced_options(licenses, None):
+        with suppress(LicenseFileError):  # It is missing, or is a program.
+            text = read_options_file(misplaced).text
+            if Path(misplaced).suffix.lower() in _TEXT_SUFFIXES or is_options_text(text):
+                cures[misplaced] = (
+                    "It is in the daemon's place on the VENDOR line. Write OPTIONS= before its"
+                    " path, or remove that path."
+                )
+    return cures
 
 
 def _list_misplaced_options(licenses: Sequence[LicenseFile], options_path: str | None) -> list[str]:

@@ -61,6 +61,11 @@ def is_unused(state_dir: Path) -> bool:
     return False
 
 
+def is_first_start(state_dir: Path) -> bool:
+    """Return whether no server has stored anything here. A restored backup may have no lock."""
+    return is_unused(state_dir) and not any(state_dir.glob("*.db"))
+
+
 def check_state_dir_writable(state_dir: Path) -> list[Alert]:
     """Warn if this account could not start a server in ``state_dir``. Leaves no files behind."""
     if alerts := check_free_space(state_dir):

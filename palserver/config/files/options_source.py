@@ -6,15 +6,20 @@ damaged, is more often an accident than a decision, so the saved rules replace i
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from palclient.errors import ConfigError
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.options.reader import LOST_LINE_ENDS, OptionsFile, read_options_file
-from palclient.licenses.site_files import find_options_file, list_options_files
+from palclient.licenses.site_files import (
+    find_misnamed_options,
+    find_options_file,
+    list_options_files,
+)
+from palclient.text.source import REMOVE_TXT_ADVICE, find_hidden_txt
 from palserver.config.files.options_tracker import OptionsRecord, has_rules, read_options_record
 from palserver.config.settings import Settings, strip_directories
 from palserver.model.alerts import Alert
@@ -30,6 +35,7 @@ class OptionsSource:
         path: The configured or discovered path, even if the file is missing; otherwise "".
         on_disk: The parsed file, or None if it is missing or unreadable.
         read_error: Why an existing file could not be read.
+        misnamed: If the file is missing, the files that were meant as it, with the cure for each.
         fault: What has happened to the file that the server last applied, or "" if nothing has.
         advice: How to correct that fault.
         saved: The last good rules, if they apply because of that fault.
@@ -38,6 +44,7 @@ class OptionsSource:
     path: str = ""
     on_disk: OptionsFile | None = None
     read_error: ConfigError | None = None
+    misnamed: Mapping[str, str] = field(default_factory=dict)
     fault: str = ""
     advice: str = ""
     saved: OptionsFile | None = None
@@ -55,6 +62,18 @@ class OptionsSource:
     def without_saved_rules(self) -> OptionsSource:
         """Accept the file as it is on disk, even if that leaves the server without rules."""
         return replace(self, fault="", advice="", saved=None)
+
+    def reject_first_start(self) -> None:
+        """Raise ConfigError if a new server would start without the rules that it was given.
+
+        Only a first start may be refused, because an upgrade must not stop a site that runs.
+        """
+        for path, cure in self.misnamed.items():
+            raise ConfigError(
+                f"{path} is not read as the options file, so everyone would be admitted.",
+                path=path,
+                advice=cure,
+            )
 
     def alerts(self, settings: Settings) -> Iterator[Alert]:
         """Yield an alert if the file has a fault, and say which rules apply."""
@@ -75,7 +94,7 @@ def read_options_source(settings: Settings, licenses: Sequence[LicenseFile]) -> 
     Raises ConfigError if the file cannot be read and no rules are saved.
     """
     path = str(settings.options or find_options_file(licenses) or "")
-    source = OptionsSource(path=path)
+    source = OptionsSource(path=path, misnamed={} if path else find_misnamed_options(licenses))
     error = None
     try:
         source = replace(source, on_disk=read_options_file(path) if path else None)
@@ -83,6 +102,8 @@ def read_options_source(settings: Settings, licenses: Sequence[LicenseFile]) -> 
         error = read_error
         if not isinstance(error.__cause__, FileNotFoundError):
             source = replace(source, read_error=error)
+        elif txt_path := find_hidden_txt(path):
+            source = replace(source, misnamed={txt_path: REMOVE_TXT_ADVICE})
     if not source.is_invalid and not _looks_emptied(source.on_disk):
         return source
     record = read_options_record(settings.state_dir)

@@ -660,7 +660,7 @@ def test_lease_moves_to_entered_server_only_once_it_grants_seat(open_dialog, ser
 
         # Without the restriction, it grants a seat.
         new_server.kill()
-        new_server.options_file.unlink()
+        new_server.options_file.write_text("# No rules.")
         dialog.press(ButtonAction.CONNECT, new_server.start().servername)
         wait_for_page(dialog, PageKind.LEASE, new_server.servername)
         wait_until(lambda: server.pool()["in_use"] == 0, "the old seat is returned")

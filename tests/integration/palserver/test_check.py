@@ -33,7 +33,7 @@ def test_check_and_reread_fail_if_discovered_server_key_is_deleted(server, run_c
 
 
 @pytest.mark.parametrize("mistake", ["txt", "capitals", "empty", "link"])
-def test_check_warns_of_misnamed_empty_or_dangling_options_file(server, run_command, mistake):
+def test_check_reports_misnamed_empty_or_dangling_options_file(server, run_command, mistake):
     """An options file that has no effect would silently leave the server without access rules.
 
     Its name has an extra ".txt" or is in capitals, or the file is empty or a dangling link.
@@ -52,8 +52,12 @@ def test_check_warns_of_misnamed_empty_or_dangling_options_file(server, run_comm
         if mistake == "capitals" and server.options_file.exists():
             pytest.skip("this file system ignores case")
     exit_code, output = run_command("check", "--license", server.license_file)
-    assert exit_code == 0
-    assert f"No access rules are in effect: {path.name}" in output
+    if mistake in {"txt", "capitals"}:
+        assert exit_code == 2
+        assert f"Rename it to {server.options_file.name}" in output
+    else:
+        assert exit_code == 0
+        assert f"No access rules are in effect: {path.name}" in output
 
     # A file with only a comment shows that having no rules is intentional.
     path.unlink()

@@ -48,7 +48,7 @@ def test_async_lease_queues_and_makes_way_for_own_checkout(server):
 
     def free_seat():
         wait_until(lambda: checkout_events, "the checkout queues")
-        server.options_file.write_text("")
+        server.options_file.write_text("# No rules.")
         server.run_command("reread")
 
     async def run_application():

@@ -40,7 +40,7 @@ class LicenseFallbackApplication:
         self.trial_path = redirect_scenario.directory / "trial.lic"
         self.trial_path.write_text(self.issue_license(None, trial_days=30))  # No host ID.
         # Restart the server without the scenario's idle timeout.
-        self.server.options.write_text("")
+        self.server.options.write_text("# No rules.")
         self.server.stop()
         self.server.start()
 

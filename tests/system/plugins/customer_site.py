@@ -55,7 +55,7 @@ class CustomerSite:
         )
         self.server.license_file.write_text(text)
 
-    def start_server(self, *flags, options=""):
+    def start_server(self, *flags, options="# No rules."):
         """Start or restart the server, with ``options`` as its options file."""
         self.server.kill()
         self.server.options_file.write_text(options)

@@ -197,3 +197,48 @@ def test_rules_are_saved_even_if_their_json_is_larger_than_file_limit(config_dir
     OptionsFileTracker(config_dir.state_dir).record(str(path), config_dir.load().options)
     path.unlink()
     assert config_dir.load().options.rules
+
+
+@pytest.mark.parametrize("marker", ["lock", "seats.db"])
+@pytest.mark.parametrize("name", ["acme.opt.txt", "acme.options", "ACME.opt", "acme.opt.opt"])
+def test_misnamed_file_stops_only_first_start(config_dir, name, marker):
+    config_dir.write(name, RULES)
+    if (config_dir.path / "acme.opt").exists():
+        pytest.skip("this file system ignores case")
+    with pytest.raises(ConfigError, match=f"{name} is not read") as exc_info:
+        config_dir.load()
+    assert "Rename it to acme.opt" in exc_info.value.advice
+    (config_dir.state_dir / marker).touch()
+    assert config_dir.load().options is None
+
+
+@pytest.mark.parametrize("name", ["site.opt", "rules"])
+def test_file_in_daemons_place_stops_first_start(config_dir, name):
+    license_path = config_dir.write_license()
+    config_dir.write(
+        "a.lic", license_path.read_text().replace("VENDOR acme", f"VENDOR acme {name}")
+    )
+    assert config_dir.load().options is None
+    config_dir.write(name, RULES)
+    with pytest.raises(ConfigError, match=f"{name} is not read") as exc_info:
+        config_dir.load()
+    assert "OPTIONS=" in exc_info.value.advice
+
+
+@pytest.mark.parametrize("content", [b"#!/bin/sh\nexec acme\n", b"\x7fELF\0\0"])
+def test_daemon_with_unusual_name_does_not_stop_first_start(config_dir, content):
+    license_path = config_dir.write_license()
+    config_dir.write("a.lic", license_path.read_text().replace("VENDOR acme", "VENDOR acme launch"))
+    (config_dir.path / "launch").write_bytes(content)
+    assert config_dir.load().options is None
+
+
+@pytest.mark.parametrize("name", ["other.opt", "acme.opt.bak", "acme.opt~", "acme.old.opt"])
+def test_stray_file_does_not_stop_first_start(config_dir, name):
+    config_dir.write(name, RULES)
+    assert config_dir.load().options is None
+
+
+def test_misnamed_file_beside_file_in_use_does_not_stop_first_start(config_dir):
+    config_dir.write("acme.opt.txt", RULES)
+    assert config_dir.load(options=config_dir.write("site.opt", RULES)).options.rules
