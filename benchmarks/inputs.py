@@ -7,15 +7,21 @@ import tempfile
 import time
 import tracemalloc
 from contextlib import chdir, redirect_stderr, redirect_stdout
+from datetime import date
 from pathlib import Path
 
 from benchmarks.pairs import ValueRow
 from palclient import cli
 from palclient.cli.redirect.path_lists import read_path_list
+from palclient.licenses.file.signing import new_key
+from palclient.licenses.file.text_signing import sign_license
+from palclient.transport.signed_license import read_signed_license
+from palserver.config.files.loader import load_files
+from palserver.config.settings import Settings
 from tests.support.simulated.dispatcher import DispatcherHarness
 
 BASE_REPETITIONS = 200
-SERVER = "SERVER a ANY 27000\nVENDOR acme\n"
+SERVER = "SERVER localhost ANY 27000\nVENDOR acme\n"
 FEATURE = "FEATURE tool_# acme 1.0 permanent 5 SIGN=0\n"
 LMSTAT_HEADER = "Users of f#: (Total of 9 licenses issued; Total of 1 license in use)\n"
 LMSTAT_USER = "    u# pc# :0 (v1) (a/1 #), start Mon 3/2 8:00\n"
@@ -23,6 +29,15 @@ VENDOR_DOWN = (
     "License server status: 1@a\na: license server UP (MASTER)\nVendor daemon status:\nv: DOWN\n"
 )
 JSON_ROW = '{"path": "pc#.ini", "status": "failed", "why": ""}'
+
+PACKAGE = 'PACKAGE suite_# acme 1.0 COMPONENTS="a_# b_#" SIGN=0\n'
+OLD_ORDER = PACKAGE + "FEATURE suite_# acme 1.0 31-dec-2090 5 SIGN=0\n"
+RENEWAL = PACKAGE + "FEATURE suite_# acme 1.0 31-dec-2091 4 SIGN=0\n"
+REPLACEMENT = RENEWAL.replace("4 SIGN", "4 ISSUED=1-jan-2020 SUPERSEDE SIGN")
+ORDER_OF_ONE_PACKAGE = (
+    'PACKAGE suite acme 1.0 COMPONENTS="tool" SN=#\nINCREMENT suite acme 1.0 permanent 1 SN=#\n'
+)
+PUBLISHER_KEY = new_key()
 
 ONE_FEATURE_LICENSE = {"a": (FEATURE.replace("_#", ""), "", "")}
 
@@ -37,6 +52,18 @@ def _check_out():
     master = DispatcherHarness(Path("a").read_text("utf-8"), Path("b").read_text("utf-8"))
     for user in ("ann", "bob"):
         assert master.checkout(user, user, "tool", version="1.0") == 201
+
+
+def _load_server_files():
+    """Load the generated license files "a.lic" and "b.lic" as a server does."""
+    settings = Settings(license=Path(), state_dir=Path("state"))
+    assert load_files(settings).features
+
+
+def _verify_license():
+    """Verify the generated license "a" as a client does before its first checkout."""
+    verified = read_signed_license(Path("a").read_text("utf-8"), [PUBLISHER_KEY.public])
+    assert verified.explain_rejection("tool", 1, date(2030, 1, 1)) == ""
 
 
 # Label: (palclient command or function, {file name: (prefix, repeated text, suffix)}).
@@ -57,6 +84,26 @@ CASES = {
     "INI file": ("config --ini a", {"a": ("[A]\nSERVERNAME=1@a\n", "[s#]\nTLS=yes\n", "")}),
     "INI sections": ("redirect --to 2@b --dry-run a", {"a": ("", "[s#]\nSERVERNAME=1@a\n", "")}),
     "license": ("license lint a", {"a": (SERVER, FEATURE, "")}),
+    "packages and their renewal": (
+        "license lint .",
+        {"a.lic": (SERVER, OLD_ORDER, ""), "b.lic": (SERVER, RENEWAL, "")},
+    ),
+    "packages and their replacement": (
+        "license lint .",
+        {"a.lic": (SERVER, OLD_ORDER, ""), "b.lic": (SERVER, REPLACEMENT, "")},
+    ),
+    "server, packages and their renewal": (
+        _load_server_files,
+        {
+            "a.lic": (SERVER, OLD_ORDER + RENEWAL, ""),
+            "b.lic": (SERVER, RENEWAL.replace("2091", "2092"), ""),
+        },
+    ),
+    "client, orders of one package": (_verify_license, {"a": (SERVER, ORDER_OF_ONE_PACKAGE, "")}),
+    "client, orders that each add a component": (
+        _verify_license,
+        {"a": (SERVER, ORDER_OF_ONE_PACKAGE.replace('"tool"', '"tool c#"'), "")},
+    ),
     "options, unknown features": (
         "license lint a --options b",
         {"a": (SERVER, FEATURE, ""), "b": ("", "INCLUDE tool_#x USER u\n", "")},
@@ -113,7 +160,10 @@ def _measure(meter, command, files, count):
     """
     for name, (prefix, template, suffix) in files.items():
         parts = (template.replace("#", f"{number:06}") for number in range(count))
-        Path(name).write_text("".join((prefix, *parts, suffix)), "utf-8")
+        text = "".join((prefix, *parts, suffix))
+        if command is _verify_license:
+            text = sign_license(text, PUBLISHER_KEY)
+        Path(name).write_text(text, "utf-8")
 
     def run():
         if callable(command):

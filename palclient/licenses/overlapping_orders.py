@@ -1,6 +1,6 @@
-"""Overlapping orders: valid FEATURE lines for the same feature in different files.
+"""Overlapping orders: valid FEATURE lines for the same feature, in one file or several.
 
-Their seats do not add up. With 5 seats for version 1 in one file and 2 seats for version 2 in
+Their seats do not add up. With 5 seats for version 1 on one line and 2 seats for version 2 on
 another, 5 users can work at a time, and 2 of them can run version 2. No line provides more seats
 than its own count, and together they provide no more than the largest count.
 
@@ -12,13 +12,13 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import replace
 
 from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
 from palclient.licenses.file.model import LicenseFile
-from palclient.licenses.file.packages import FeatureEntitlement, iter_entitlements
+from palclient.licenses.file.packages import FeatureEntitlement, PackageIndex, iter_entitlements
 from palclient.licenses.file.signing import parse_sign_value
 from palclient.licenses.versions import version_key
+from palclient.text.pacing import paced
 
 
 def select_overlapping_orders(
@@ -33,7 +33,8 @@ def select_overlapping_orders(
     keys_by_feature = defaultdict[str, set[str]](set)
     for feature, key in find_signers(served):
         keys_by_feature[feature].add(key)
-    for preferred, lines in candidates.items():
+    isolate = PackageIndex(served).isolate
+    for preferred, lines in paced(candidates.items()):
         key = _get_signing_key(preferred)
         # An application rejects a whole feature if any of its lines has an unknown key, so such a
         # line could lock out the preferred line's users.
@@ -42,15 +43,20 @@ def select_overlapping_orders(
             for line in lines
             if all(
                 signer == key and key in keys_by_feature.get(feature, {key})
-                for feature, signer in find_signers(replace(served, features=(line,)))
+                for feature, signer in find_signers(isolate(line))
             )
         ]
-        preferred_seats = list(iter_entitlements(replace(served, features=(preferred,))))
-        other_seats = list(iter_entitlements(replace(served, features=tuple(same_key_lines))))
+        preferred_seats = defaultdict[str, list[FeatureEntitlement]](list)
+        for seats in iter_entitlements(isolate(preferred)):
+            preferred_seats[seats.name].append(seats)
+        other_seats = [
+            seats for line in same_key_lines for seats in iter_entitlements(isolate(line))
+        ]
         # After a simple renewal, the old order adds nothing. Serving it would only cause a needless
         # expiry warning.
         is_redundant = all(
-            any(_covers(seats, other) for seats in preferred_seats) for other in other_seats
+            any(_covers(seats, other) for seats in preferred_seats[other.name])
+            for other in other_seats
         )
         if not is_redundant:
             yield from same_key_lines
@@ -59,10 +65,9 @@ def select_overlapping_orders(
 
 
 def _covers(entitlement: FeatureEntitlement, other: FeatureEntitlement) -> bool:
-    """Return whether ``entitlement`` allows every checkout that ``other`` allows."""
+    """Return whether ``entitlement`` allows every checkout that ``other`` allows of its feature."""
     return (
-        entitlement.name == other.name
-        and version_key(entitlement.version) >= version_key(other.version)
+        version_key(entitlement.version) >= version_key(other.version)
         and entitlement.count >= other.count
         and entitlement.count + entitlement.overdraft >= other.count + other.overdraft
         and other.line.attribute("BORROW") in {None, entitlement.line.attribute("BORROW")}
@@ -94,7 +99,7 @@ def _get_signing_key(line: FeatureLine | PackageLine) -> str:
 def map_overlapping_orders(served: LicenseFile) -> dict[int, str]:
     """Return ``{line number: feature name}`` for the FEATURE lines whose seats overlap.
 
-    Separate orders (purchases) can license the same feature in different files. Their lines share
+    Separate orders (purchases) can license the same feature. Their lines share
     seats, so callers use this map to avoid adding up the counts.
     """
     lower_priority_numbers = served.rivals
@@ -116,7 +121,7 @@ def count_licensed_seats(
     """Return how many seats of each feature can be in use at the same time.
 
     Only entitlements accepted by ``include`` are counted, such as those that are valid today. Seats
-    normally add up, but duplicate FEATURE lines from different files share one pool, the size of
+    normally add up, but FEATURE lines with the same name share one pool, the size of
     the largest line: lines for 10 and 2 seats provide 10.
     """
     duplicate_line_names = map_overlapping_orders(served)

@@ -24,7 +24,7 @@ from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
 from palclient.licenses.file.format_detection import FORMAT_MESSAGES, find_quoted_printable
 from palclient.licenses.file.joining import join_licenses
 from palclient.licenses.file.model import LicenseFile
-from palclient.licenses.file.packages import iter_entitlements
+from palclient.licenses.file.packages import PackageIndex, iter_entitlements
 from palclient.licenses.file.signing import SignatureStatus, check_signature, parse_sign_value
 from palclient.licenses.options.reader import OptionsFile, check_options
 from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token, sorted_diagnostics
@@ -127,9 +127,10 @@ def validate_files(
     checked_numbers = {line.line for line in additive_lines}
     # Check the other lines individually, since their seats do not add up. A line that is not served
     # today may be served later, when no administrator is watching for errors.
+    packages = PackageIndex(replace(joined, pasted_packages=served.pasted_packages))
     for line in joined.features:
         if line.line not in checked_numbers and not line.is_expired(today):
-            _check_pools(replace(joined, features=(line,)), log)
+            _check_pools(packages.isolate(line), log)
     problems = [*served.problems, *sorted_diagnostics(log), *check_license_enforced(served)]
     findings = locate_problems(served, problems)
     for file in licenses:

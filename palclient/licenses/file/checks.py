@@ -19,12 +19,7 @@ from palclient.text.lexical import find_duplicate_server, normalize_host
 
 _EXPIRES_SOON_DAYS = 30
 
-ADD_SEATS_ADVICE = (
-    "Only one FEATURE line takes effect. If you purchased both, ask the publisher for INCREMENT"
-    " lines (palclient license new --add)."
-)
 _SEPARATE_FILE_ADVICE = "A renewal or an upgrade belongs in a separate file."
-SECOND_FEATURE_ADVICE = f"{ADD_SEATS_ADVICE} {_SEPARATE_FILE_ADVICE}"
 _UNSIGNED_ADVICE = (
     "palserver will serve this line, but applications that use publisher_keys will reject it. If"
     " its SIGN= field was lost, request the file again."
@@ -198,8 +193,7 @@ def reject_duplicate_lines(parsed: ParsedLicenseLines, log: DiagnosticLog) -> No
 
 
 def check_features(parsed: ParsedLicenseLines, log: DiagnosticLog) -> None:
-    """Report feature lines that are superseded, repeated, unsigned or missing a SERVER line."""
-    seen_features: set[tuple[str, str]] = set()
+    """Report feature lines that are superseded, unsigned or missing a SERVER line."""
     for logical_line, feature in parsed.features:
         if feature is None:
             continue
@@ -210,11 +204,6 @@ def check_features(parsed: ParsedLicenseLines, log: DiagnosticLog) -> None:
             advice = "SUPERSEDE replaces lines with an earlier date, so this line has no effect."
             log.warning(name_token, message, advice)
             continue
-        # Uncounted lines may repeat, because the client picks the best one.
-        if feature.kind == "FEATURE" and feature.count is not None:
-            if (feature.name, feature.vendor) in seen_features:
-                log.warning(name_token, f"Second FEATURE line for {name}.", SECOND_FEATURE_ADVICE)
-            seen_features.add((feature.name, feature.vendor))
         if not any(feature.attribute(keyword) for keyword in ("SIGN", "SIGN2", "AUTH", "KEY")):
             log.warning(name_token, f"{name} has no signature.", _UNSIGNED_ADVICE)
         if feature.count is not None and not parsed.servers:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect
 from dataclasses import dataclass, field
+from operator import itemgetter
 
 from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
 from palclient.licenses.file.lexer import split_lines
@@ -22,8 +24,10 @@ class LicenseFile:
         server_errors: Errors in SERVER lines, which prevent any server from starting.
         parts: For each of the joined files, the line number at which it begins in ``text``, and its
             path.
-        rivals: The line numbers of the FEATURE lines that overlap a preferred order. Empty unless
-            files were joined.
+        rivals: The line numbers of the FEATURE lines that overlap a preferred order. Empty until
+            a server selects the lines to serve.
+        pasted_packages: Pairs the number of a FEATURE line that was pasted below an earlier order
+            with that of the PACKAGE line pasted with it. Also empty until then.
         wrong_format: The file's format, such as ``rtf``, if it has errors because it is not plain
             text.
     """
@@ -39,6 +43,7 @@ class LicenseFile:
     text: str = field(default="", repr=False, compare=False)
     parts: tuple[tuple[int, str | None], ...] = field(default=(), repr=False, compare=False)
     rivals: frozenset[int] = field(default=frozenset(), repr=False, compare=False)
+    pasted_packages: tuple[tuple[int, int], ...] = field(default=(), repr=False, compare=False)
     wrong_format: str = field(default="", repr=False, compare=False)
 
     @property
@@ -64,8 +69,8 @@ class LicenseFile:
 
     def locate(self, line: int) -> tuple[str | None, int]:
         """Convert a ``line`` number of the joined text to a file's path and a line in that file."""
-        preceding_parts = [part for part in self.parts if part[0] <= line]
-        first_line, path = preceding_parts[-1] if preceding_parts else (1, self.path)
+        preceding_count = bisect(self.parts, line, key=itemgetter(0))
+        first_line, path = self.parts[preceding_count - 1] if preceding_count else (1, self.path)
         return path, line - first_line + 1
 
     def file_of(self, line: int) -> int:

@@ -107,7 +107,7 @@ def test_feature_rejects_invalid_fields(invalid_fields):
         ({"servers": []}, "at least one Server"),
         ({"servers": [SERVER, SERVER]}, "2 SERVER lines"),
         ({"servers": [SERVER] * 3}, "listed twice"),
-        ({"features": [CAM_FEATURE, Feature("CAM", seats=2)]}, "CAM has no effect"),
+        ({"features": [CAM_FEATURE, Feature("CAM", seats=2)]}, "CAM has several FEATURE lines"),
         ({"features": [Feature("CAM")]}, "must specify seats"),
         ({"features": [Feature("CAM", seats=1, trial_days=9)]}, "without servers"),
         (
@@ -212,7 +212,7 @@ def test_license_new_add_writes_increment_line_for_requesting_server(workdir, ca
     "flags, message",
     [
         ("", "without --key"),
-        ("--key key.pem --feature CAM=2", "CAM has no effect"),
+        ("--key key.pem --feature CAM=2", "CAM has several FEATURE lines"),
     ],
 )
 def test_license_new_warns_about_suspicious_flags(workdir, capsys, flags, message):

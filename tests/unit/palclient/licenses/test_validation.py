@@ -215,13 +215,11 @@ def test_expiry_warning_is_omitted_only_if_all_seats_are_renewed(renewed_seats, 
 
 
 @pytest.mark.parametrize("terms", ["1.0 31-dec-2031 8", "2.0 permanent 8"])
-def test_pasted_feature_line_is_not_served_and_belongs_in_separate_file(terms):
+def test_pasted_feature_line_ranks_as_overlapping_order(terms):
     new_license = make_signed_license(KEY, HEADER, f"FEATURE CAM acme {terms}")
     pasted = validate_texts(FIVE_SEAT_LICENSE + new_license.removeprefix(HEADER))
-    assert count_seats(pasted) == {"CAM": 5}
-    assert "belongs in a separate file" in format_findings(pasted)
-    assert "INCREMENT" in format_findings(pasted)
-    assert "separate file" not in format_findings(validate_texts(FIVE_SEAT_LICENSE, new_license))
+    assert count_seats(pasted) == {"CAM": 8}
+    assert count_seats(validate_texts(FIVE_SEAT_LICENSE, new_license)) == {"CAM": 8}
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,8 @@ from palclient.core.signatures import signed_payload
 from palclient.licenses.file.signing import new_key
 from palclient.licenses.validation import validate_files
 from palclient.transport import signed
-from palclient.transport.signed import new_verifier, read_signed_license
+from palclient.transport.signed import new_verifier
+from palclient.transport.signed_license import read_signed_license
 from palserver.config.files.client_license import format_client_license
 from palserver.licensing.rules.pool_lines import build_pool_lines
 from tests.support.licenses import make_signed_license

@@ -7,7 +7,7 @@ import pytest
 
 from palclient import cli, read_license_file
 from palclient.licenses.file.signing import new_key, write_key
-from palclient.transport.signed import read_signed_license
+from palclient.transport.signed_license import read_signed_license
 from palserver.config.files.client_license import format_client_license
 from tests.support.licenses import make_signed_license
 from tests.support.simulated.server import DAY_S, SimulatedServer
@@ -212,23 +212,35 @@ def test_expiry_warning_names_renewal_ignored_for_txt_extension(server):
     assert str(server.license.parent) not in warning
 
 
-def test_lines_within_one_file_are_not_combined_or_reactivated(server):
-    """Separate license files can cover the same feature, but each keeps its own precedence rules.
+@pytest.mark.parametrize("is_main_file", [False, True])
+def test_renewal_pasted_below_old_line_takes_over_without_adding_seats(server, is_main_file):
+    server.add_order("a", "FEATURE F 1.0 1-mar-2030 5", "FEATURE F 1.0 1-mar-2031 3")
+    if is_main_file:
+        server.add_order("b", "FEATURE G 1.0 permanent 1")
+        first = server.license.with_name("b.lic")
+        last = server.license.with_name("a.lic")
+        server.settings = replace(server.settings, license=first, more_licenses=(last,))
+    server.start()
+    assert server.count_free_seats() == 5
 
-    Within a file, a second FEATURE line is ignored, and a SUPERSEDE line applies even once expired.
-    """
+    server.advance(DAY_S)
+    assert server.count_free_seats() == 3
+    assert server.verify_as_client().explain_rejection("F", 3, date(2030, 3, 9)) == ""
+    assert server.warnings("license") == []
+
+
+def test_pasted_renewal_uses_package_that_was_pasted_with_it(server):
+    old = ['PACKAGE S 1.0 COMPONENTS="F:1.0:10 FEA"', "FEATURE S 1.0 1-jan-2030 1"]
+    server.add_order("a", *old, 'PACKAGE S 1.0 COMPONENTS="F CAM"', "FEATURE S 1.0 1-jan-2031 4")
+    server.start()
+    assert server.node.files.features == {"S": 4, "F": 4, "CAM": 4}
+    assert set(server.verify_as_client().seats) == {"S", "F", "CAM"}
+
+
+def test_expired_supersede_line_still_applies_within_its_file(server):
     expired_supersede = "INCREMENT G 1.0 1-jan-2030 2 ISSUED=1-jan-2029 SUPERSEDE"
-    server.add_order(
-        "a",
-        TEN_PERMANENT_V1_SEATS,
-        TWO_EXPIRING_V2_SEATS,
-        "INCREMENT G 1.0 permanent 7",
-        expired_supersede,
-    )
-    server.add_order("b", "FEATURE F 1.0 1-jan-2031 11", "FEATURE F 3.0 1-jan-2031 12").start()
-    # Only the first FEATURE line of each file counts, so F has no version above 1.0.
-    assert server.count_free_seats() == 11
-    assert server.count_free_seats(version="2.0") == 0
+    server.add_order("a", "INCREMENT G 1.0 permanent 7", expired_supersede)
+    server.add_order("b", TEN_PERMANENT_V1_SEATS).start()
     # G's seven permanent seats stay superseded.
     assert server.node.files.features["G"] == 2
 
