@@ -14,9 +14,7 @@ from typing import NamedTuple
 
 from palserver.model.alerts import Alert
 from palserver.model.problems import format_utc
-from palserver.model.timing import HOUR_S
-
-DAY_S = 24 * HOUR_S
+from palserver.model.timing import DAY_S, HOUR_S
 
 CLOCK_JUMP_THRESHOLD_S = 60.0
 """Clocks that differ by at most this much agree. A larger step is a jump."""

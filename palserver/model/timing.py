@@ -7,6 +7,7 @@ import math
 NEVER = math.inf
 LONG_AGO = -math.inf
 HOUR_S = 3600.0
+DAY_S = 24 * HOUR_S
 
 DEFAULT_HEARTBEAT_INTERVAL_S = 20.0
 """The default for the license file's HEARTBEAT_INTERVAL (T10)."""
@@ -29,6 +30,11 @@ the other 2% slow, only 0.98 / 1.02 = 0.96 of that time is safe. Any more could 
 
 MIN_REMAINING_TTL_FRACTION = 0.646
 """The minimum fraction of a lease's TTL that remains when a renewal finds the master down."""
+
+
+def to_day_number(wall_s: float) -> int:
+    """Return the UTC day of a Unix time, counted from 1970."""
+    return int(wall_s // DAY_S)
 
 
 def failover_s(heartbeat_s: float, interval_s: float = DEFAULT_HEARTBEAT_INTERVAL_S) -> float:

@@ -31,6 +31,7 @@ from palserver.licensing.tracking.seat_counts import RECOUNT_BATCH_SIZE, HeldSea
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model import timing
 from palserver.model.clock_trust import CLOCK_JUMP_THRESHOLD_S
+from palserver.model.license_lines import deny_if_unlicensed
 from palserver.model.matched_text import CANNOT_STORE
 from palserver.model.node_config import NodeConfig
 from palserver.model.problems import ApiResponse, problem_response
@@ -65,6 +66,9 @@ READ_ONLY = problem_response(
     retry_after_s=1.0,
 )
 STALLED = replace(READ_ONLY, body={**READ_ONLY.body, "may_have_acted": True})
+LICENSE_PENDING = problem_response(
+    "overloaded", "The license server is loading its license. Try again.", retry_after_s=0.25
+)
 
 ResponseFuture = asyncio.Future[ApiResponse]
 
@@ -78,6 +82,7 @@ class MasterRequestProcessor:
     Attributes:
         next_version: The next operation's version. Together with `count_pending_records`, it
             implements the service's `SeatWriteLog` protocol.
+        is_license_pending: Whether the license lines for a Unix time are still being prepared.
     """
 
     def __init__(
@@ -95,6 +100,7 @@ class MasterRequestProcessor:
         self.term = term.number
         self.next_version = RecordVersion(term.number, 1)
         self.is_read_only = term.is_read_only
+        self.is_license_pending: Callable[[float], bool] = lambda _: False
         self._is_stalled = False
         self._store = store
         self._table = term.table
@@ -117,7 +123,8 @@ class MasterRequestProcessor:
         self._table.advance_fencing_token(first_fencing_token(term.number))
         self._committed_seq = self._table.seq  # Grants with a higher token are not stored yet.
         self._denial_explainer = CheckoutDenialExplainer(self._table)
-        self.service = self._create_service(config)
+        rules = build_option_rules(config.options, config.lines) if config.options else None
+        self.service = self._create_service(config, rules)
 
     @property
     def is_serving(self) -> bool:
@@ -152,6 +159,9 @@ class MasterRequestProcessor:
         if self._is_stalled and self._has_only_unknown_ids(request):
             # A check-in's earlier attempt may have released the seats.
             future.set_result(STALLED if isinstance(request, Return) else READ_ONLY)
+            return
+        if self._must_wait_for_license(request):
+            future.set_result(LICENSE_PENDING)
             return
         if isinstance(request, Checkout) and request.ttl_s and request.ttl_s < MIN_TTL_S:
             request = replace(request, ttl_s=MIN_TTL_S)
@@ -224,7 +234,7 @@ class MasterRequestProcessor:
         if abs(config.safe_epoch_s - self._service_clock_offset_s) > CLOCK_JUMP_THRESHOLD_S:
             # Borrowed seats expire by the wall clock, so recreate the service after a clock jump to
             # reschedule them.
-            self.service = self._create_service(config)
+            self.service = self._create_service(config, self.service.state.rules)
             self._schedule_expiry()
         self.service.state.config = config
         # Never promise a TTL that cannot be persisted, because the next master would not honor it.
@@ -319,6 +329,17 @@ class MasterRequestProcessor:
             return returns_borrowed_seat or not self.is_held(request.id)
         return isinstance(request, Return)
 
+    def _must_wait_for_license(self, request: Request) -> bool:
+        """Whether license lines that are about to be replaced would deny a request."""
+        state = self.service.state
+        now = clock.elapsed_s()
+        wall_s = state.config.wall_epoch_s + now
+        if not self.is_license_pending(wall_s):
+            return False
+        if isinstance(request, Checkout) and (lines := state.config.lines.get(request.feature)):
+            return bool(deny_if_unlicensed(request.feature, lines, request.version, wall_s))
+        return isinstance(request, Renew) and bool(state.find_unlicensed_leases(request.ids, now))
+
     def _has_only_unknown_ids(self, request: Request) -> bool:
         """Whether a request is a checkout or check-in of which nothing is held or queued."""
         if not isinstance(request, Checkout | Return):
@@ -350,7 +371,9 @@ class MasterRequestProcessor:
         body = {"id": grant["id"], "position": 1, "of": length, "poll_s": state.queue_poll_s}
         return ApiResponse(status=HTTPStatus.ACCEPTED.value, body=body)
 
-    def _create_service(self, config: NodeConfig) -> LicenseRequestDispatcher:
+    def _create_service(
+        self, config: NodeConfig, rules: OptionsFileRuleIndex | None
+    ) -> LicenseRequestDispatcher:
         """Create the license service, remembering the clock offset to detect later clock jumps."""
         self._service_clock_offset_s = config.safe_epoch_s  # Wall time minus monotonic time.
         return LicenseRequestDispatcher(
@@ -359,7 +382,7 @@ class MasterRequestProcessor:
             write_log=self,
             failover_s=self._store.view().failover_s,
             now=clock.elapsed_s(),
-            rules=build_option_rules(config.options, config.lines) if config.options else None,
+            rules=rules,
             grace_s=LICENSE_GRACE_PERIOD_S,
         )
 

@@ -37,6 +37,10 @@ class LicenseSchedule:
     upcoming_pools: Mapping[float, LinesByFeature] = field(default_factory=dict)
     key_change_warnings: Sequence[str] = ()
 
+    def covers(self, wall_s: float) -> bool:
+        """Return whether this schedule, and the lines selected with it, apply at ``wall_s``."""
+        return self.from_s <= wall_s < self.until_s
+
 
 def build_license_schedule(
     sources: LicenseSources, active: LicenseFile, wall_s: float, warning_period_s: float

@@ -127,7 +127,7 @@ class SimulatedServer:
         if not self.node.suspension_reason:
             await self.node.became_master.wait()
         await self.admin.check_startup_config()
-        await self.node.tick()
+        await self._tick()
 
     def stop(self):
         """Stop the server if it is running."""
@@ -153,6 +153,9 @@ class SimulatedServer:
 
     async def _tick(self):
         await self.node.tick()
+        if (selection := self.node.license_switch.task) and not selection.done():
+            await selection
+            await self.node.tick()
         # Let the tasks that the tick woke up run.
         for _ in range(3):
             await asyncio.sleep(0)

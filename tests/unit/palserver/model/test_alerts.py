@@ -8,9 +8,8 @@ from palserver.model.alerts import (
     certificate_alerts,
     license_alerts,
 )
-from palserver.model.clock_trust import DAY_S
 from palserver.model.license_lines import PoolLicenseLine
-from palserver.model.timing import NEVER
+from palserver.model.timing import DAY_S, NEVER
 
 NOW_S = 10 * DAY_S  # The end of 1970-01-10.
 WARN_BEFORE_S = 5 * DAY_S

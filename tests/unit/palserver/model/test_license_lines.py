@@ -2,7 +2,6 @@
 
 import pytest
 
-from palserver.model.clock_trust import DAY_S
 from palserver.model.license_lines import (
     PoolLicenseLine,
     count_for_version,
@@ -13,6 +12,7 @@ from palserver.model.license_lines import (
     summarize_pool,
     valid_spans,
 )
+from palserver.model.timing import DAY_S
 
 FEATURE = "RISK"
 LICENSE_LINES = (

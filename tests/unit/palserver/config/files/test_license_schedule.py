@@ -1,13 +1,18 @@
 """A renewed license takes effect on its start date, without a reread."""
 
+import threading
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
 from palclient import cli
 from palclient.errors import ConfigError
 from palclient.licenses.file.signing import new_key, write_key
+from palserver.config.changes.comparison import ConfigSummary
 from palserver.config.files.license_schedule import build_license_schedule
+from palserver.config.files.license_sources import LicenseSources
+from palserver.model.requests import Renew
 from palserver.model.timing import LONG_AGO, NEVER
 from tests.support.licenses import make_signed_license
 from tests.support.simulated.server import DAY_S, HOUR_S, START_S, SimulatedServer
@@ -63,6 +68,7 @@ def test_preloaded_license_renewal_takes_effect_at_midnight(server, renewal):
     assert poll_warnings(server) == ""
     assert server.checkout("a") == 201
 
+    server.advance(0)
     # Jump to midnight without running periodic work: even the first request must succeed.
     server.true_time_s += 12 * HOUR_S
     assert server.checkout("b") == 201
@@ -238,3 +244,52 @@ def test_key_change_is_reported_once_and_only_for_active_features(config_dir):
     )
     (warning,) = config_dir.load().schedule.key_change_warnings
     assert "2030-03-02, F " in warning
+
+
+@pytest.fixture
+def renewed_server(server):
+    """A running server whose only lease outlives its license, which is renewed from tomorrow."""
+    write_license(server, "old", TWO_SEATS_UNTIL_TODAY)
+    write_license(server, "new", TWO_SEATS_FROM_TOMORROW)
+    assert server.start().checkout("held") == 201
+    return server
+
+
+@pytest.mark.parametrize("days", [0.5, 100, -100])
+def test_lines_are_never_selected_on_event_loop(renewed_server, monkeypatch, days):
+    threads = []
+    for owner, name in (LicenseSources, "validate"), (ConfigSummary, "from_files"):
+        original = getattr(owner, name)
+
+        def record_thread(*arguments, original=original):
+            threads.append(threading.current_thread())
+            return original(*arguments)
+
+        monkeypatch.setattr(owner, name, record_thread)
+    renewed_server.set_clock_offset(days * DAY_S)
+    renewed_server.run(renewed_server.admin.refresh_warnings())
+    assert renewed_server.checkout("new") == 201
+    assert threads
+    assert threading.current_thread() not in threads
+
+
+def test_requests_are_deferred_not_denied_until_lines_are_selected(server):
+    write_license(server, "old", TWO_SEATS_UNTIL_TODAY)
+    write_license(server, "2030", "FEATURE F 1.0 9-mar-2030 2 START=2-mar-2030")
+    write_license(server, "2031", "FEATURE F 1.0 1-mar-2031 2 START=10-mar-2030")
+    server.start().checkout("held")
+    server.true_time_s += 20 * DAY_S
+    with patch.object(server.node.license_switch, "prepare"):
+        assert server.checkout("new") == "overloaded"
+        assert server.request(Renew(ids=("held",))) == "overloaded"
+    server.advance(0)
+    assert server.checkout("new") == 201
+    assert server.renew("held") == ["held"]
+
+
+def test_lines_prepared_before_reread_are_discarded(renewed_server):
+    write_license(renewed_server, "new", "FEATURE F 1.0 1-mar-2032 2 START=2-mar-2030")
+    renewed_server.run(renewed_server.admin.reread())
+    renewed_server.advance(DAY_S)
+    renewed_server.checkout("new")
+    assert renewed_server.last_response["license_expires"] == "2032-03-01"
