@@ -32,6 +32,8 @@ PRIVATE_KEY = (
     r"|MC4CAQAwBQYDK2Vw[A-Za-z0-9+/=]*+|LS0tLS1CRUdJTiBQUklWQVRF[A-Za-z0-9+/=]*+"
     r"|0\.\\x02\\x01\\x000\\x05\\x06\\x03\+ep.*"
 )
+# Each form contains one of these. Without any, a start saves compiling that pattern.
+_PRIVATE_KEY_MARKS = ("private key", "mc4caq", "ls0tls1c", "+ep")
 SECRET_NAMES = "|".join(
     name for secret in SECRETS for name in (secret.variable, secret.key) if name
 )
@@ -121,7 +123,8 @@ def hide_secrets(text: str, *, keeps_length: bool = False, guesses: bool = True)
     def mask(secret: str) -> str:
         return "*" * (len(secret) if keeps_length else 3)
 
-    text = re.sub(PRIVATE_KEY, lambda match: mask(match[0]), text, flags=re.IGNORECASE)
+    if any(map(text.lower().__contains__, _PRIVATE_KEY_MARKS)):
+        text = re.sub(PRIVATE_KEY, lambda match: mask(match[0]), text, flags=re.IGNORECASE)
     environment_keys = [os.environ.get(secret.variable, "").strip() for secret in SECRETS]
     for key in (*environment_keys, *_registered_keys):
         if len(key) >= MIN_SECRET_LENGTH:

@@ -661,7 +661,7 @@ def test_renewal_sent_before_current_grant_is_ignored() -> None:
 
     # A stale success, with a TTL of 1 s, is ignored too.
     renewer.leases.apply_renewal(
-        ("a",), renewer.started_at - 1.0, replace(unknown_reply, results={"a": 1.0})
+        ("a",), renewer.started_at - 1.0, unknown_reply._replace(results={"a": 1.0})
     )
     assert record.ttl_s == 180.0
 
