@@ -11,7 +11,9 @@ from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.server_lines import ServerLine
 from palclient.licenses.file.signing import SigningKey, new_key
-from palclient.licenses.options.reader import OptionsFile, check_options
+from palclient.licenses.options.enforcement import check_options_enforced
+from palclient.licenses.options.reader import OptionsFile
+from palclient.licenses.options.void_rules import check_options
 from palclient.text.lexical import normalize_host
 from palserver.licensing.checks.license_check import BAD_FILE, LicenseRejection
 
@@ -118,7 +120,7 @@ def list_unenforced_settings(
             f"{name}, {problem}" for problem in enforcement.check_license_enforced(license_file)
         ]
     if options is not None:
-        problems = enforcement.check_options_enforced(options, license_file)
+        problems = check_options_enforced(options, license_file)
         problems += check_options(options, license_file) if license_file else ()
         warnings += [f"{options.path or 'options file'}, {problem}" for problem in problems]
     return warnings

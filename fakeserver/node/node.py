@@ -57,6 +57,7 @@ class NodeStateMachine:
         self._status_count = 0  # The sequence number of status responses.
         self._highest_master_term = 0  # Includes masters reported by a peer.
         self._expired_features: frozenset[str] = frozenset()  # Set by fault injection.
+        self._options = config.options
         self._rules = _build_rules(config, config.options)  # Access rules and seat limits.
         # Tombstones keep delayed requests from reusing the IDs of finished checkouts.
         self._next_prune_at = now
@@ -281,6 +282,7 @@ class NodeStateMachine:
         if isinstance(event, events.Expired):
             self._expired_features = event.features
         elif isinstance(event, events.ReloadOptions):
+            self._options = event.options
             self._rules = _build_rules(self.config, event.options)
             self._replica.config_digest = digest_configuration(self.config, event.options)
         else:
@@ -310,8 +312,9 @@ class NodeStateMachine:
 
     def _log_usage(self, usage_events: Iterable[UsageEvent]) -> None:
         for event in usage_events:
-            line = events.DebugLine(text=event.text)
-            self._replica.effects += [line, self._build_report_line(_build_report_fields(event))]
+            if event.is_in_debug_log(self._options):
+                self._replica.effects.append(events.DebugLine(text=event.text))
+            self._replica.effects.append(self._build_report_line(_build_report_fields(event)))
 
     def _build_report_line(self, fields: Mapping[str, object]) -> events.ReportLine:
         record = {**self._node_info, "term": self._replica.ballot.term, **fields}
@@ -393,7 +396,7 @@ def _build_rules(
 ) -> OptionsFileRuleIndex | None:
     if options is None:
         return None
-    return build_option_rules(options, config.lines)
+    return build_option_rules(options, {**dict.fromkeys(config.features, ()), **config.lines})
 
 
 def _build_report_fields(event: UsageEvent) -> Mapping[str, object]:

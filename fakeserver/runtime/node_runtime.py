@@ -111,7 +111,7 @@ class NodeLifecycleManager:
         """Summarize the options file in the journal entry ``name``, including ignored lines."""
         options = self._config.options
         if options is not None:
-            from palclient.licenses.enforcement import check_options_enforced
+            from palclient.licenses.options.enforcement import check_options_enforced
 
             problems = options.problems + check_options_enforced(options, self._license.file)
             facts = {

@@ -13,7 +13,7 @@ Module map:
     what is licensed  active_lines (which lines are served on a date), versions (version order),
                       overlapping_orders (several orders for one feature)
     finding problems  validation (all errors and warnings in a server's files),
-                      enforcement (keywords and rules that the servers do not enforce),
+                      enforcement (keywords that the servers do not enforce),
                       replaced_license (which of several conflicting licenses to keep)
     node-locked       local (which lines need no server), local_merge (adding a license to a file)
     machine identity  machine (host IDs of the network adapters), computer (the computer ID),

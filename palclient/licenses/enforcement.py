@@ -1,11 +1,10 @@
-"""Find the keywords and rules in a license or options file that our servers do not enforce.
+"""Find the keywords in a license file that our servers do not enforce.
 
 ``palclient license lint`` reports them, and so do palserver and the fake triad when they start.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterator
 
 from palclient.licenses.file.feature_lines import TERM_KEYWORDS, FeatureLine, PackageLine, is_served
@@ -13,11 +12,7 @@ from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.packages import (
     MAX_COMPONENTS,
     iter_enabled_packages,
-    iter_entitlements,
 )
-from palclient.licenses.options.names import GROUP_TYPES
-from palclient.licenses.options.reader import OptionRule, OptionsFile
-from palclient.licenses.versions import version_key
 from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token, sorted_diagnostics
 from palclient.text.excerpt import format_excerpt
 
@@ -27,7 +22,6 @@ _HARMLESS_KEYWORDS = frozenset(
     "ASSET_INFO AUTH CK DIST_INFO ISSUER KEY NOTICE SIGN SIGN2 SN SORT TS_OK USER_INFO"
     " VENDOR_INFO".split()
 )
-_WILDCARD_NAMES = frozenset({"ALL_USERS", "ALL_HOSTS", "ALL_DISPLAYS", "ALL_GROUPS"})
 _ENFORCED_PACKAGE_KEYWORDS = frozenset({"COMPONENTS", "ISSUED", "SUPERSEDE"})
 _ENFORCED_FEATURE_KEYWORDS = TERM_KEYWORDS - {
     "COMPONENTS",
@@ -39,8 +33,6 @@ _ENFORCED_FEATURE_KEYWORDS = TERM_KEYWORDS - {
 _RESTRICTIONS = frozenset(
     "HOSTID HOST_BASED LINGER MINIMUM OPTIONS PLATFORMS TZ USER_BASED VM_PLATFORMS".split()
 )
-
-_VersionsByFeature = defaultdict[str | None, set[object]]
 
 
 def find_unenforced_restrictions(line: FeatureLine | PackageLine) -> tuple[str, ...]:
@@ -188,110 +180,3 @@ def find_unused_packages(license_file: LicenseFile) -> Iterator[tuple[int, str]]
                 " version, or another PACKAGE line takes priority"
             )
             yield package.line, reason
-
-
-def check_options_enforced(
-    options: OptionsFile, license_file: LicenseFile | None
-) -> tuple[Diagnostic, ...]:
-    """Return warnings about rules in an options file that have no effect, or an unexpected one.
-
-    For example, a PROJECT rule matches nobody, and a rule with ``VERSION=`` applies to the seats of
-    all versions.
-    """
-    log = DiagnosticLog()
-    primary_versions, secondary_versions = _collect_versions(license_file)
-    limits_for_everyone: dict[object, OptionRule] = {}  # MAX rules for ALL_USERS or ALL_GROUPS
-    for rule in options.enforced_rules:
-        location = Token(line=rule.line)
-        if rule.type == "PROJECT":
-            advice = "Clients do not send a project name, so this line matches nobody."
-            log.warning(location, "PROJECT is not enforced.", advice)
-        _check_qualifier(
-            rule, primary_versions[rule.feature], secondary_versions[rule.feature], log
-        )
-        # The first limit for everyone caps any higher MAX that comes after it.
-        if rule.limits_each:
-            limits_for_everyone.setdefault((rule.feature, rule.type), rule)
-        elif rule.keyword == "MAX":
-            earlier_rule = limits_for_everyone.get((rule.feature, rule.type))
-            if earlier_rule and (rule.count or 0) > (earlier_rule.count or 0):
-                message = f"This MAX cannot raise the limit for {earlier_rule.name}."
-                log.warning(location, message, f"Move it above line {earlier_rule.line}.")
-    for number, message, advice in _find_ineffective_rules(options):
-        log.warning(Token(line=number), message, advice)
-    return sorted_diagnostics(log)
-
-
-def _collect_versions(
-    license_file: LicenseFile | None,
-) -> tuple[_VersionsByFeature, _VersionsByFeature]:
-    """Return each feature's licensed versions on its primary lines, and on its secondary lines.
-
-    If several files have a FEATURE line for one feature, the lower-priority lines are secondary:
-    they share the primary line's seats instead of adding their own.
-    """
-    primary: _VersionsByFeature = defaultdict(set)
-    secondary: _VersionsByFeature = defaultdict(set)
-    if license_file:
-        secondary_line_numbers = license_file.rivals
-        for entitlement in iter_entitlements(license_file):
-            line_number = entitlement.line.line
-            versions = secondary if line_number in secondary_line_numbers else primary
-            versions[entitlement.name].add(version_key(entitlement.version))
-    return primary, secondary
-
-
-def _check_qualifier(
-    rule: OptionRule,
-    primary_versions: set[object],
-    secondary_versions: set[object],
-    log: DiagnosticLog,
-) -> None:
-    """Warn if an options rule's qualifier, as in ``CAM:VERSION=2.0``, is not enforced.
-
-    The server applies a rule to all seats of a feature, so only VERSION= on a feature with a single
-    version works as written. ``primary_versions`` are the versions on the feature's own license
-    lines, and ``secondary_versions`` those on lower-priority duplicates in other files.
-    """
-    if not rule.qualifier or not rule.qualifier[0]:
-        return
-    key, value = rule.qualifier
-    location = Token(line=rule.line)
-    # The server skips a rule for a version that is only on a lower-priority line.
-    secondary_only_versions = secondary_versions - primary_versions
-    is_secondary_only = bool(primary_versions) and version_key(value) in secondary_only_versions
-    if key != "VERSION" or is_secondary_only:
-        advice = "This line has no effect. Use the feature name without a qualifier."
-        log.warning(location, f"The qualifier {format_excerpt(key)}= is not enforced.", advice)
-    elif len(primary_versions | secondary_versions) > 1:
-        advice = "The line applies to all seats of the feature."
-        log.warning(location, "The qualifier VERSION= is not enforced.", advice)
-
-
-def _find_ineffective_rules(options: OptionsFile) -> Iterator[tuple[int, str, str]]:
-    """Yield the line number, message and advice for each options file rule that has no effect.
-
-    Examples are a second LINGER line for the same feature, and ``EXCLUDE SKETCH USER ALL_USERS``,
-    which only excludes a user who is literally named ALL_USERS.
-    """
-    has_groups = any(group.kind == "GROUP" for group in options.groups)
-    effective_lines: dict[object, int] = {}
-    for rule in options.rules:
-        if rule.limits_each:  # MAX for ALL_USERS or ALL_GROUPS
-            if rule.type == "GROUP" and not has_groups:
-                yield rule.line, "This MAX limits nobody.", "The file has no GROUP line."
-        elif rule.type not in GROUP_TYPES and (rule.name or "").upper() in _WILDCARD_NAMES:
-            advice = "Only MAX supports USER ALL_USERS and GROUP ALL_GROUPS, in uppercase."
-            yield rule.line, f"{rule.name} is treated as a literal {rule.type} name.", advice
-        elif rule.keyword in {"LINGER", "MAX_BORROW_HOURS"}:
-            key = (rule.keyword, rule.feature, rule.qualifier)
-            previous_line = effective_lines.setdefault(key, rule.line)
-            if previous_line == rule.line:
-                continue
-            # Of duplicate rules, the first LINGER applies, but the last MAX_BORROW_HOURS.
-            ignored_line = rule.line
-            if rule.keyword == "MAX_BORROW_HOURS":
-                ignored_line = previous_line
-                effective_lines[key] = rule.line
-            advice = f"Line {effective_lines[key]} takes priority."
-            yield ignored_line, f"This {rule.keyword} has no effect.", advice

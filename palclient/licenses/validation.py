@@ -17,7 +17,6 @@ from palclient.errors import ConfigError
 from palclient.licenses.active_lines import select_active_lines
 from palclient.licenses.enforcement import (
     check_license_enforced,
-    check_options_enforced,
     find_unserved_lines,
 )
 from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
@@ -26,7 +25,9 @@ from palclient.licenses.file.joining import join_licenses
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.packages import PackageIndex, iter_entitlements
 from palclient.licenses.file.signing import SignatureStatus, check_signature, parse_sign_value
-from palclient.licenses.options.reader import OptionsFile, check_options
+from palclient.licenses.options.enforcement import check_options_enforced
+from palclient.licenses.options.reader import OptionsFile
+from palclient.licenses.options.void_rules import check_options
 from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token, sorted_diagnostics
 from palclient.text.excerpt import format_excerpt
 from palclient.text.pacing import paced

@@ -14,15 +14,19 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from palclient.licenses.file.feature_lines import FeatureLine
 from palclient.licenses.versions import version_key
 from palserver.model.problems import ApiResponse, format_utc, problem_response
 from palserver.model.timing import LONG_AGO, NEVER
 
 DEFAULT_SORT = 100
 """The default value of ``sort=``, as in FLEXnet."""
+
+LineKey = tuple[int, str]
+"""Identifies a pool's line by its number in the joined license files, and by its version."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,6 +49,7 @@ class PoolLicenseLine:
         sort: Lines with lower values are used first.
         overlap_group: Identifies the line's set of overlapping orders, if any.
         overlap_rank: Identifies the order in that set. 0 for the preferred order, or if no overlap.
+        origin: The parsed line, with which the qualifiers of options file rules are compared.
     """
 
     version: str
@@ -63,6 +68,12 @@ class PoolLicenseLine:
     sort: int = DEFAULT_SORT
     overlap_group: str = ""
     overlap_rank: int = 0
+    origin: FeatureLine | None = field(default=None, repr=False, compare=False)
+
+    @property
+    def key(self) -> LineKey:
+        """Identifies the line within its pool. A line's overdraft has the same key."""
+        return self.origin.line if self.origin else 0, self.version
 
     def is_valid_at(self, wall_s: float) -> bool:
         """Whether the line has started and has not expired."""

@@ -3,8 +3,13 @@
 Module map:
 
     reader        parse and validate a file
+    name_forms    expand the lists, quotes and domains in a rule's name
     names         match rules against a client
     addresses     expand IPv6 addresses and patterns for matching
+    networks      parse and index networks and address ranges
+    selection     find the features and license lines that a rule applies to
     lint          warn about names that can never match
     joined_lines  warn about options hidden by missing line breaks
+    enforcement   warn about rules with an unexpected effect
+    void_rules    find the rules that have no effect under a license
 """

@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from typing import Literal
 
+from palclient.licenses.options.networks import parse_address_range
 from palclient.text.lexical import list_host_spellings
 
 Family = Literal["IPv4", "IPv6"]
@@ -80,5 +81,5 @@ def list_families(name: str) -> tuple[Family, ...]:
         return "IPv4", "IPv6"
     if ":" in name:
         return ("IPv6",)
-    is_ipv4_pattern = "." in name and not name.strip("0123456789.*")
-    return ("IPv4",) if is_ipv4_pattern else ()
+    is_ipv4_pattern = "." in name and not name.strip("0123456789.*?")
+    return ("IPv4",) if is_ipv4_pattern or parse_address_range(name) else ()

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from palclient.licenses.file.lexer import split_lines
-from palclient.licenses.options.names import GROUP_TYPES
+from palclient.licenses.options.name_forms import GROUP_TYPES
 from palclient.text.diagnostics import Token
 
 # Commas are excluded because they suggest a sentence about the options. The length limits keep the

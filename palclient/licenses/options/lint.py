@@ -1,88 +1,118 @@
-"""Warn about names in an options file that are valid, but cannot match the intended clients.
+"""Find names in an options file that are valid, but cannot match the intended clients.
 
-Examples are ``USER ann,bob``, which is a single name, and ``HOST 10.0.0.0/8``.
+Examples are ``HOST lab[1-9]``, and ``USER staff`` where ``GROUP staff`` was intended.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Container
+from collections.abc import Container, Iterable, Sequence
+from typing import NamedTuple, Protocol
 
-from palclient.licenses.options.names import RuleTarget
-from palclient.text.diagnostics import DiagnosticLog, Token
+from palclient.licenses.options.name_forms import (
+    GROUP_TYPES,
+    RuleTarget,
+    expand_name,
+    has_wildcard,
+    is_ambiguous_list,
+    strip_domain,
+)
+from palclient.licenses.options.networks import parse_address_range
 from palclient.text.excerpt import format_excerpt
 from palclient.text.lexical import IPV4, parse_ipv6
 
-_LIST_ADVICE = "Use one line per name, or list the names in a group, separated by spaces."
-_ADDRESS_ADVICE = (
-    "Use four numbers from 0 to 255 without leading zeros, or * as a wildcard, as in 10.0.*.*"
+ADDRESS_ADVICE = (
+    "Use four numbers from 0 to 255 without leading zeros, a pattern such as 10.0.*.*, a network"
+    " such as 10.0.0.0/16, or a range such as 10.0.0.5-20."
 )
-_WILDCARD_ADVICE = (
-    "Netmasks, ranges and ? are not supported. Use * as a wildcard, or list the names in a group."
-)
+_WILDCARD_ADVICE = "Use * and ? as wildcards, or list the names in a group."
+_GROUP_TYPE_BY_MEMBER = {"USER": "GROUP", "HOST": "HOST_GROUP"}
 
 _NUMBER = r"(?:0|[1-9*][0-9*]{0,2}|0\*)"
 _is_ipv4_pattern = re.compile(rf"(?=.*\*){_NUMBER}(?:\.{_NUMBER}){{0,3}}").fullmatch
 
 
-def check_name(
-    kind: str,
-    token: Token,
-    groups: Container[RuleTarget],
-    log: DiagnosticLog,
-    *,
-    is_utf8: bool,
-    has_short_form: bool,
-) -> None:
-    """Warn if a USER, HOST, DISPLAY or INTERNET name is unlikely to match any client.
+class RuleMistake(NamedTuple):
+    """Why a rule does not do what its author meant, and how to correct it."""
 
-    ``groups`` is used to detect ``USER staff`` where ``GROUP staff`` was intended.
-    ``has_short_form`` says that the name is also listed without its domain, with the same effect.
+    message: str
+    advice: str
+
+
+class _Group(Protocol):
+    @property
+    def kind(self) -> str: ...
+    @property
+    def name(self) -> str: ...
+    @property
+    def members(self) -> Sequence[str]: ...
+
+
+PROJECT_MISTAKE = RuleMistake(
+    "PROJECT is not enforced.", "Clients do not send a project name, so this line matches nobody."
+)
+
+
+def list_distinct_groups(groups: Iterable[_Group]) -> set[RuleTarget]:
+    """Return the groups that have no member with the group's name, so that it means the group."""
+    return {
+        (group.kind, group.name)
+        for group in groups
+        if group.name.lower() not in map(str.lower, group.members)
+    }
+
+
+def find_name_mistake(
+    keyword: str, kind: str, name: str, groups: Container[RuleTarget]
+) -> RuleMistake | None:
+    """Explain why a name on a ``keyword`` line, or a part of its list, matches no intended client.
+
+    ``groups`` is the result of `list_distinct_groups`.
     """
-    name = token.text
-    excerpt = format_excerpt(name)
-    group_kind = {"USER": "GROUP", "HOST": "HOST_GROUP"}.get(kind, "")
-    if not name.isascii() and not is_utf8:
-        message = (
-            f"{excerpt} may never match, because the file is not UTF-8 and is read as Latin-1."
-        )
-        log.warning(token, message, "Save the file as UTF-8.")
-    elif character := _find_invisible_character(name):
-        code_point = f"U+{ord(character):04X}"
-        message = f"{excerpt} contains the invisible character {code_point}, so it never matches."
-        log.warning(token, message, "Retype the name.")
-    elif (group_kind, name) in groups:
-        message = f"{excerpt} is read as a single {kind}, not as the {group_kind} with that name."
-        advice = f"Write a rule for {group_kind} {excerpt} instead. Groups cannot be nested."
-        log.warning(token, message, advice)
-    elif advice := _suggest_name_fix(kind, name):
-        log.warning(token, f"{kind} {excerpt} never matches.", advice)
-    elif kind == "USER" and ("\\" in name or "@" in name):
-        # Such a name can still match a Linux account from a directory service.
-        message = f"{excerpt} will not match Windows clients, which omit the account's domain."
-        account = strip_domain(name)
-        if has_short_form and account.strip("*"):
-            return
-        # A bare * would match everyone.
-        addition = (
-            f"the account name without the domain, as in {format_excerpt(account)}"
-            if account.strip("*")
-            else "each account's name without the domain"
-        )
+    if kind in GROUP_TYPES:
+        return None
+    if kind == "PROJECT":
+        return PROJECT_MISTAKE
+    if is_ambiguous_list(keyword, kind, name):
+        message = f"{keyword} does not accept a list, so {format_excerpt(name)} is one name."
+        return RuleMistake(message, "Use one line per name, or a group to share the seats.")
+    group_kind = _GROUP_TYPE_BY_MEMBER.get(kind, "")
+    for part in expand_name(kind, name):
+        if character := _find_invisible_character(part):
+            message = (
+                f"{format_excerpt(part)} contains the invisible character U+{ord(character):04X},"
+                " so it never matches."
+            )
+            return RuleMistake(message, "Retype the name.")
+        if (group_kind, part) in groups:
+            excerpt = format_excerpt(part)
+            return RuleMistake(
+                f"{excerpt} is read as a single {kind}, not as the {group_kind} with that name.",
+                f"Write a rule for {group_kind} {excerpt} instead. Groups cannot be nested.",
+            )
+        if advice := _suggest_name_fix(kind, part):
+            return RuleMistake(f"{kind} {format_excerpt(part)} never matches.", advice)
+    return None
+
+
+def explain_kept_domain(name: str) -> RuleMistake:
+    """Explain that a user name with a domain does not match the same name without it."""
+    account = strip_domain(name)
+    if has_wildcard(account):
+        advice = "A pattern only matches clients that send the domain, so add each account's name."
+    else:
         advice = (
-            "Linux clients in a domain can send the full name, so list both forms: keep this one,"
-            f" and add {addition}. For RESERVE and MAX, put them into one GROUP."
+            f"The file also has {format_excerpt(account)}, so the two are different users. If they"
+            " are the same person, use one spelling throughout."
         )
-        log.warning(token, message, advice)
-
-
-def strip_domain(name: str) -> str:
-    """Return a user name as Windows clients send it, such as ``kit`` for ``kit@firm.example``."""
-    return name.rpartition("\\")[2].partition("@")[0]
+    return RuleMistake(
+        f"{format_excerpt(name)} will not match Windows clients, which omit the account's domain.",
+        advice,
+    )
 
 
 def can_never_match(kind: str, name: str) -> bool:
-    """Return whether a name, such as ``10.0.0.0/8``, cannot match any client.
+    """Return whether a name from `expand_name`, such as ``lab[1-9]``, cannot match any client.
 
     ``kind`` is USER, HOST, DISPLAY or INTERNET.
     """
@@ -95,25 +125,27 @@ def _find_invisible_character(name: str) -> str:
 
 def _suggest_name_fix(kind: str, name: str) -> str:
     """Return advice for a malformed name in a rule, or ``""`` if the name looks valid."""
-    if not name or name != name.strip(" '"):
+    is_only_domain = kind == "USER" and not strip_domain(name)
+    if not name or name != name.strip(" '") or is_only_domain:
         return 'Write just the name, using double quotes (") if it contains spaces.'
-    if re.search("[,;|]", name):
-        return _LIST_ADVICE
-    if re.search(r"[\[\]{}?]", name):
+    if re.search(r"[\[\]{},;|]", name):
         return _WILDCARD_ADVICE
     return _suggest_host_fix(name) if kind in {"HOST", "INTERNET"} else ""
 
 
 def _suggest_host_fix(name: str) -> str:
     """Return advice for a malformed host name or address, or ``""`` if it looks valid."""
-    if re.search(r"/|\.\.|^[0-9.]*\.[0-9]+-[0-9.]+$", name):  # A netmask or range.
-        return _WILDCARD_ADVICE
     if name.lower().startswith("::ffff:"):  # An IPv4-mapped IPv6 address.
-        return _ADDRESS_ADVICE
+        return ADDRESS_ADVICE
+    if parse_address_range(name):
+        return ""
+    name = name.replace("?", "*")
     if re.fullmatch(r"[0-9*]*\.[0-9.*]*", name):  # Only digits, dots and wildcards.
-        return "" if re.fullmatch(IPV4, name) or _is_ipv4_pattern(name) else _ADDRESS_ADVICE
-    if name.startswith("."):
-        return "To match every computer in a domain, put * before the first dot."
+        return "" if re.fullmatch(IPV4, name) or _is_ipv4_pattern(name) else ADDRESS_ADVICE
+    if re.search(r"/|^[0-9.]*\.[0-9]+-[0-9.*]+$", name):  # An invalid network or range.
+        return ADDRESS_ADVICE
+    if ".." in name or name.startswith("."):
+        return _WILDCARD_ADVICE
     is_ipv6 = ":" in name and ("*" in name or parse_ipv6(name) is not None)
     if not is_ipv6 and re.search(r"[:@\\ ]", name):
         return "Specify a single host name or address, without a port or user name."

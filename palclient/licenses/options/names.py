@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from fnmatch import fnmatchcase
 from unicodedata import normalize
 
@@ -16,13 +16,17 @@ from palclient.licenses.options.addresses import (
     expand_ipv6_pattern,
     list_address_forms,
 )
+from palclient.licenses.options.name_forms import (
+    GROUP_TYPES,
+    MEMBER_TYPES,
+    RuleTarget,
+    expand_name,
+    has_wildcard,
+    strip_domain,
+)
+from palclient.licenses.options.networks import AddressRangeIndex, parse_address_range
 from palclient.text.lexical import list_host_spellings
 from palclient.text.pacing import paced
-
-GROUP_TYPES = ("GROUP", "HOST_GROUP")
-
-RuleTarget = tuple[str, str]
-"""The TYPE and NAME that a rule applies to, such as ``("USER", "ann")``."""
 
 is_like_address = re.compile(r"[0-9]{1,3}\.|.*:").match
 # Matches a local display: an empty one, an X11 display such as ``:0`` or
@@ -40,8 +44,14 @@ def qualify_display(display: str, host: str) -> str:
     return host + display[match.end() :] if match else display
 
 
+def normalize_name(name: str, *, has_exact_case: bool) -> str:
+    """Return the form in which the names of rules and clients are compared."""
+    # macOS stores accents as separate characters.
+    return normalize("NFC", name if has_exact_case else name.lower())
+
+
 class _ClientNameRuleIndex:
-    """Maps names and ``*`` patterns to the rule targets that they belong to.
+    """Maps names and patterns to the rule targets that they belong to.
 
     For example, the target ``("GROUP", "staff")`` is stored under the name of each member.
     """
@@ -54,34 +64,42 @@ class _ClientNameRuleIndex:
 
     def add(self, name: str, target: RuleTarget) -> None:
         """Index ``target`` under an exact name, or under a wildcard pattern's prefix or suffix."""
-        if "*" not in name:
+        if not has_wildcard(name):
             self._exact[name].append(target)
             return
-        prefix, *_, suffix = name.split("*")
+        prefix, *_, suffix = re.split("[*?]", name)
         if len(prefix) >= len(suffix):
             affix = prefix
             length = len(prefix)
         else:
             affix = suffix
             length = -len(suffix)  # A negative length marks a suffix.
-        pattern = name.replace("[", "[[]").replace("?", "[?]")  # Only * is special.
+        pattern = name.replace("[", "[[]")  # Only * and ? are special.
         self._patterns.setdefault(length, {}).setdefault(affix, []).append((pattern, target))
 
-    def find(self, name: str) -> Iterator[RuleTarget]:
-        """Yield the targets whose name or pattern matches ``name``."""
-        yield from self._exact.get(name, ())
+    def collect(self, name: str, matches: set[RuleTarget]) -> None:
+        """Add the targets whose name or pattern matches ``name`` to ``matches``."""
+        if name in self._exact:
+            matches.update(self._exact[name])
         for length, patterns_by_affix in self._patterns.items():
             affix = name[length:] if length < 0 else name[:length]
             for pattern, target in patterns_by_affix.get(affix, ()):
                 if fnmatchcase(name, pattern):
-                    yield target
+                    matches.add(target)
 
 
 class ClientNameMatcher:
     """Finds which of the ``targets``, such as ``("GROUP", "staff")``, match a client.
 
-    ``groups`` has the members of each GROUP and HOST_GROUP. Unless ``has_exact_hosts`` is set,
-    ``pc1`` also matches ``pc1.example.com``, and vice versa.
+    The domain of a user or host is ignored if either the rule or the client omits it.
+
+    Args:
+        targets: The types and names to index.
+        groups: The members of each GROUP and HOST_GROUP.
+        listed_users: The normalized user names in the whole file. A file with both ``kit`` and
+            ``kit@partner.example`` means two people, so these keep or lack their domain.
+        has_exact_case: Whether ``Ann`` and ``ann`` are different names.
+        has_exact_hosts: Whether ``pc1`` and ``pc1.example.com`` are different hosts.
     """
 
     def __init__(
@@ -89,82 +107,88 @@ class ClientNameMatcher:
         targets: Iterable[RuleTarget],
         groups: Mapping[RuleTarget, Sequence[str]],
         *,
-        ignores_group_case: bool,
+        listed_users: Container[str],
+        has_exact_case: bool,
         has_exact_hosts: bool,
     ) -> None:
-        """Index each rule target by its own name or, for a group, by the names of its members.
-
-        ``has_exact_hosts`` stops ``pc1`` from matching ``pc1.example.com``.
-        """
-        self._ignores_group_case = ignores_group_case
+        """Index each rule target by its own name or, for a group, by the names of its members."""
+        self._listed_users = listed_users
+        self._has_exact_case = has_exact_case
         self._has_exact_hosts = has_exact_hosts
-        # One index per rule type. The second holds qualified host names without their domain.
-        self._indexes: defaultdict[str, _ClientNameRuleIndex] = defaultdict(_ClientNameRuleIndex)
-        self._short_name_indexes: defaultdict[str, _ClientNameRuleIndex] = defaultdict(
-            _ClientNameRuleIndex
-        )
+        # One index per type of name. The second holds names with a domain, under their short form.
+        self._indexes = defaultdict[str, _ClientNameRuleIndex](_ClientNameRuleIndex)
+        self._short_name_indexes = defaultdict[str, _ClientNameRuleIndex](_ClientNameRuleIndex)
+        self._networks = AddressRangeIndex[RuleTarget]()
         for target in dict.fromkeys(targets):
             kind, name = target
             members = groups.get(target, ()) if kind in GROUP_TYPES else (name,)
+            kind = MEMBER_TYPES.get(kind, kind)
             for member in paced(members):
-                # Clients are looked up under all spellings of their name, so one is enough here.
-                canonical_name = list_host_spellings(self._normalize(kind, member))[0]
-                patterns = [canonical_name]
-                if kind in ADDRESS_TYPES:
-                    patterns = expand_ipv6_pattern(canonical_name)
-                for pattern in patterns:
-                    self._indexes[kind].add(pattern, target)
-                short_name = self._get_short_name(kind, canonical_name)
-                if short_name and "*" not in short_name:
-                    self._short_name_indexes[kind].add(short_name, target)
+                # A client's real name can look like a list, as in "Li, Bo".
+                for form in {member, *expand_name(kind, member)}:
+                    self._add(kind, self._normalize(kind, form), target)
+
+    def _add(self, kind: str, name: str, target: RuleTarget) -> None:
+        patterns = [name]
+        if kind in ADDRESS_TYPES:
+            if addresses := parse_address_range(name):
+                self._networks.add(addresses, target)
+                return
+            # Clients are looked up under all spellings of their address, so one is enough here.
+            patterns = expand_ipv6_pattern(list_host_spellings(name)[0])
+        for pattern in patterns:
+            self._indexes[kind].add(pattern, target)
+        short_name = self._get_short_name(kind, name)
+        if short_name and not has_wildcard(short_name):
+            self._short_name_indexes[kind].add(short_name, target)
 
     def find(self, client: Mapping[str, str]) -> set[RuleTarget]:
         """Return the ``(type, name)`` rule targets that match a client.
 
         ``client`` may have the keys user, host, display, address and project.
         """
-        matches: set[RuleTarget] = set()
+        matches = set(self._networks.find(client.get("address", "")))
         for kind, index in self._indexes.items():
             for value in filter(None, _get_client_values(kind, client)):
                 name = self._normalize(kind, value)
-                for spelling in list_address_forms(name):
-                    matches.update(index.find(spelling))
-                # Ignore the domain if either the rule or the client omits it.
+                for spelling in list_address_forms(name) if ":" in name else (name,):
+                    index.collect(spelling, matches)
+                if kind == "USER" and name in self._listed_users:
+                    continue
                 if short_name := self._get_short_name(kind, name):
-                    matches.update(index.find(short_name))
+                    index.collect(short_name, matches)
                 elif kind in self._short_name_indexes:
-                    matches.update(self._short_name_indexes[kind].find(name))
+                    self._short_name_indexes[kind].collect(name, matches)
         return matches
 
     def _normalize(self, kind: str, name: str) -> str:
         # IPv6 addresses are case-insensitive.
-        ignores_case = kind == "INTERNET" or (self._ignores_group_case and kind in GROUP_TYPES)
-        # macOS stores accents as separate characters.
-        return normalize("NFC", name.lower() if ignores_case else name)
+        return normalize_name(name, has_exact_case=self._has_exact_case and kind != "INTERNET")
 
     def _get_short_name(self, kind: str, name: str) -> str:
-        """Return ``pc1`` for the host name ``pc1.example.com``.
+        """Return ``pc1`` for the host ``pc1.example.com``, or ``kit`` for ``kit@firm.example``.
 
-        Returns ``""`` if ``name`` has no domain or is not a host name, or if host names must match
-        exactly.
+        Returns ``""`` if ``name`` has no domain, or if it is a host name that must match exactly.
         """
-        if self._has_exact_hosts or kind not in {"HOST", "HOST_GROUP", "DISPLAY"}:
+        if kind == "USER":
+            return strip_domain(name) if "@" in name or "\\" in name else ""
+        if self._has_exact_hosts or kind not in {"HOST", "DISPLAY"}:
             return ""
         return name.partition(".")[0] if "." in name and not is_like_address(name) else ""
 
 
-def _get_client_values(kind: str, client: Mapping[str, str]) -> tuple[str | None, ...]:
-    """Return the client attributes that a rule of type ``kind`` is matched against."""
+def _get_client_values(kind: str, client: Mapping[str, str]) -> Iterable[str | None]:
+    """Return the client attributes that a name of type ``kind`` is matched against."""
     match kind:
-        case "USER" | "GROUP":
+        case "USER":
             return (client.get("user"),)
-        case "HOST" | "HOST_GROUP":
+        case "HOST":
             return client.get("host"), client.get("address")
         case "INTERNET":
             return (client.get("address"),)
         case "DISPLAY":
             display = client.get("display", "")
             qualified_display = qualify_display(display, client.get("host", ""))
-            display_host = re.split("[:/]", qualified_display)[0]
-            return display, qualified_display, display_host
+            display_host = qualified_display.partition(":")[0].partition("/")[0]
+            return {display, qualified_display, display_host}
     return (client.get("project"),)

@@ -53,20 +53,41 @@ def find_eligible_seats(
         error = check_borrow_allowed(request, config, rules)
     if error is not None:
         return error
-    by_suite: dict[str, list[SeatSpan]] = {}
     licensed = licensed_spans(feature, config, rules, wall_s)
-    for span in sort_by_preference(licensed, request, wall_s):
-        if not lines or _is_usable(span.line, request):
-            by_suite.setdefault(span.line.suite, []).append(span)
+    preferred = sort_by_preference(licensed, request, wall_s, rules)
+    spans = [span for span in preferred if not lines or _is_usable(span.line, request)]
+    usable = _filter_permitted(spans, request, rules) if rules else spans
+    if isinstance(usable, ApiResponse):
+        return usable
+    by_suite: dict[str, list[SeatSpan]] = {}
+    for span in usable:
+        by_suite.setdefault(span.line.suite, []).append(span)
     total = max((count_seats(spans, licensed) for spans in by_suite.values()), default=0)
     if request.count <= min(total, MAX_SEATS_PER_CHECKOUT):
         return by_suite
-    usable = [span for spans in by_suite.values() for span in spans]
-    return _too_many_seats_error(request, usable, licensed, total)
+    requirements = describe_seat_requirements(request, rules)
+    return _too_many_seats_error(request, usable, licensed, total, requirements)
+
+
+def _filter_permitted(
+    spans: list[SeatSpan], request: Checkout, rules: OptionsFileRuleIndex
+) -> list[SeatSpan] | ApiResponse:
+    """Omit the lines that a rule with a qualifier denies the client; return an error if all are."""
+    denied_lines = rules.find_denied_lines(request.feature, request.client)
+    if not denied_lines:
+        return spans
+    permitted = [span for span in spans if span.line.key not in denied_lines]
+    if permitted or not spans:
+        return permitted
+    return rules.check_line_access(request.feature, spans[0].line, request.client) or []
 
 
 def _too_many_seats_error(
-    request: Checkout, usable: list[SeatSpan], licensed: list[SeatSpan], total: int
+    request: Checkout,
+    usable: list[SeatSpan],
+    licensed: list[SeatSpan],
+    total: int,
+    requirements: str,
 ) -> ApiResponse:
     """Explain why a request can never fit. ``total`` is the size of its largest alternative."""
     feature = request.feature
@@ -74,7 +95,7 @@ def _too_many_seats_error(
     if request.count <= pool_size:
         limit = f"a single checkout is limited to {min(total, MAX_SEATS_PER_CHECKOUT)}"
     else:
-        qualifier = describe_seat_requirements(request) if pool_size < count_seats(licensed) else ""
+        qualifier = requirements if pool_size < count_seats(licensed) else ""
         limit = f"the pool has {pool_size}{qualifier}"
         if total < pool_size:
             limit += f", of which one checkout can take {min(total, MAX_SEATS_PER_CHECKOUT)}"
@@ -115,6 +136,9 @@ def _is_usable(line: PoolLicenseLine, request: Checkout) -> bool:
     )
 
 
-def describe_seat_requirements(request: Checkout) -> str:
+def describe_seat_requirements(request: Checkout, rules: OptionsFileRuleIndex | None) -> str:
     """Return a qualifier such as " for version 2.0" to follow a seat count in an error message."""
-    return f" for version {request.version}" + (" that may be borrowed" if request.for_s else "")
+    text = f" for version {request.version}" + (" that may be borrowed" if request.for_s else "")
+    if rules and rules.find_denied_lines(request.feature, request.client):
+        text += " on the lines that the options file allows for this client"
+    return text

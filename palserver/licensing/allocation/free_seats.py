@@ -12,7 +12,7 @@ borrowed seat needs a line with BORROW. They must never outnumber the seats on t
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from palclient.licenses.versions import version_key
@@ -95,14 +95,27 @@ class FreeSeatCounter:
         """Whether every seat is held or set aside."""
         return self._total_free <= 0
 
+    def set_aside_for_queue(self, queue: Iterable[Checkout], request: Checkout) -> SeatAvailability:
+        """Set seats aside until too few are left for ``request``, and return its availability."""
+        for queued in queue:
+            if self.set_aside_available(queued):
+                available = self.get_availability(request)
+                if available.allowed < request.count:
+                    return available
+        return self.get_availability(request)
+
     def set_aside_available(self, queued: Checkout) -> bool:
         """Set aside the free seats that a queued checkout may claim; return whether it has any."""
+        seats = self.count_claimable(queued)
+        if seats:
+            self.set_aside(queued, seats)
+        return bool(seats)
+
+    def count_claimable(self, queued: Checkout) -> int:
+        """Count the free seats that a queued checkout may claim."""
         available = self.get_availability(queued)
         blocked_by_reserve = available.allowed < queued.count <= available.free
-        if available.allowed <= 0 or blocked_by_reserve:
-            return False
-        self.set_aside(queued, min(queued.count, available.allowed))
-        return True
+        return 0 if blocked_by_reserve else max(0, min(queued.count, available.allowed))
 
     def set_aside(self, request: Checkout, seats: int) -> None:
         """Count ``seats`` more seats as held, on behalf of the queued ``request``."""

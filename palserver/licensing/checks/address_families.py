@@ -11,14 +11,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from palclient.licenses.options.addresses import ADDRESS_TYPES, Family, list_families
 from palclient.licenses.options.lint import can_never_match
+from palclient.licenses.options.name_forms import expand_name
 from palclient.licenses.options.reader import OptionsFile
+from palserver.licensing.rules.rule_scopes import Pools, resolve_rules
 from palserver.model.alerts import Alert, abbreviate_names
-from palserver.model.license_lines import PoolLicenseLine
 
 
-def find_single_family_rules(
-    options: OptionsFile | None, pools: Mapping[str, Sequence[PoolLicenseLine]]
-) -> dict[Family, list[int]]:
+def find_single_family_rules(options: OptionsFile | None, pools: Pools) -> dict[Family, list[int]]:
     """Return the line numbers of the rules that cover only IPv4 or only IPv6, by family.
 
     Clients can bypass such rules by using the other family. For example, ``EXCLUDE MESH INTERNET
@@ -26,7 +25,7 @@ def find_single_family_rules(
     """
     if options is None:
         return {}
-    rules_by_feature = _index_address_rules(options)
+    rules_by_feature = _index_address_rules(options, pools)
     line_numbers = defaultdict[Family, set[int]](set)
     for feature, lines in pools.items():
         # A rule can apply to all features (None), this feature, or a package that contains it.
@@ -39,13 +38,15 @@ def find_single_family_rules(
     return {family: sorted(numbers) for family, numbers in sorted(line_numbers.items())}
 
 
-def _index_address_rules(options: OptionsFile) -> dict[str | None, list[tuple[str, Family, int]]]:
+def _index_address_rules(
+    options: OptionsFile, pools: Pools
+) -> dict[str | None, list[tuple[str, Family, int]]]:
     """Group the rules that match IP addresses by feature, as ``(keyword, family, line number)``."""
     host_groups = [group for group in options.groups if group.kind == "HOST_GROUP"]
     group_families = {group.name: _address_families(group.members) for group in host_groups}
     by_feature = defaultdict[str | None, list[tuple[str, Family, int]]](list)
-    for rule in options.rules:
-        if rule.type in ADDRESS_TYPES and rule.name:
+    for rule in resolve_rules(options.rules, pools):
+        if rule.type in ADDRESS_TYPES and rule.name and rule.target:
             if rule.type == "HOST_GROUP":
                 families = group_families.get(rule.name, set())
             else:
@@ -82,7 +83,8 @@ def address_family_alerts(
 
 
 def _address_families(names: Iterable[str]) -> set[Family]:
-    valid = (name for name in names if not can_never_match("HOST", name))
+    expanded = (part for name in names for part in expand_name("HOST", name))
+    valid = (name for name in expanded if not can_never_match("HOST", name))
     return {family for name in valid for family in list_families(name)}
 
 

@@ -28,7 +28,8 @@ def select_contested(
     feature = requests[0].feature
     wall_s = config.wall_epoch_s
     lines = [span.line for span in licensed_spans(feature, config, rules, wall_s)]
-    if any(line.suite or line.overlap_group for line in lines):
+    has_line_rules = rules is not None and rules.has_line_rules(feature)
+    if has_line_rules or any(line.suite or line.overlap_group for line in lines):
         return requests
     needed = sum(request.count for request in requests)
     needed += sum(rule.count or 0 for rule in rules.reserve_rules(feature)) if rules else 0

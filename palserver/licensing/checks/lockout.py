@@ -3,21 +3,25 @@
 The rules are evaluated for sample clients: two that no rule mentions, and others built from the
 names in INCLUDE, MAX and RESERVE rules. A feature is reported only if all of them are denied.
 
-A wildcard, as in ``INCLUDE DRAW HOST lab*``, matches too many names to try. Such a feature is
-reported only if EXCLUDE rules deny everyone.
+A wildcard or network, as in ``INCLUDE DRAW HOST lab*``, matches too many clients to try. Such a
+feature is reported only if EXCLUDE rules deny everyone.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from ipaddress import IPv4Address
 from itertools import islice, product
 from math import prod
 
 from palclient.licenses.options.lint import can_never_match
+from palclient.licenses.options.name_forms import MEMBER_TYPES, expand_name, has_wildcard
 from palclient.licenses.options.names import is_like_address
+from palclient.licenses.options.networks import parse_address_range
 from palclient.licenses.options.reader import OptionRule, OptionsFile
 from palclient.text.pacing import paced
+from palserver.licensing.rules.access_lists import is_exclusion
 from palserver.licensing.rules.option_rules import Holder, OptionsFileRuleIndex, build_option_rules
 from palserver.model.license_lines import PoolLicenseLine, all_spans, count_seats
 from palserver.model.requests import ADDRESS_KEY
@@ -54,9 +58,10 @@ def find_locked_out_features(
     rules = rules or build_option_rules(options, pools)
     groups = {(group.kind, group.name): group.members for group in reversed(options.groups)}
     allow_rules = defaultdict[str | None, list[OptionRule]](list)
-    for rule in options.enforced_rules:
+    for rule in rules.effective_rules:
         if rule.keyword in _ALLOW_KEYWORDS:
             allow_rules[rule.feature].append(rule)
+    unlisted_clients = [*_UNLISTED_CLIENTS, *_iter_clients_beside_networks(options, groups)]
     locked_out = {}
     for feature, lines in paced(pools.items()):
         seats = count_seats(all_spans(lines))
@@ -66,17 +71,39 @@ def find_locked_out_features(
         # A rule can apply to all features (None), this feature, or a package that contains it.
         scopes = {None, feature, *(line.package for line in lines)}
         feature_rules = (rule for scope in scopes for rule in allow_rules[scope])
-        samples = _build_sample_clients(_iter_client_values(feature_rules, groups))
-        if _denies_everyone(rules, feature, seats, samples):
+        samples = _build_sample_clients(
+            _iter_client_values(feature_rules, groups), unlisted_clients
+        )
+        if _denies_everyone(rules, feature, seats, samples, unlisted_clients):
             locked_out[feature] = reason
     return locked_out
 
 
+def _iter_clients_beside_networks(
+    options: OptionsFile, groups: Mapping[tuple[str, str], Sequence[str]]
+) -> Iterator[Holder]:
+    """Yield a client from outside the excluded networks, which can cover all unlisted clients."""
+    exclusions = {rule.target: rule for rule in options.rules if rule.keyword.startswith("EXCLUDE")}
+    values = _iter_client_values(paced(exclusions.values()), groups)
+    ranges = (parse_address_range(value) for field, value in values if field == ADDRESS_KEY)
+    excluded = sorted(addresses for addresses in ranges if addresses and addresses.version == 4)
+    address = 0
+    for _, first, last in excluded:
+        if first <= address:
+            address = max(address, last + 1)
+    if excluded and address < 2**32:
+        yield {**_UNLISTED_CLIENTS[1], ADDRESS_KEY: str(IPv4Address(address))}
+
+
 def _denies_everyone(
-    rules: OptionsFileRuleIndex, feature: str, seats: int, samples: list[Holder]
+    rules: OptionsFileRuleIndex,
+    feature: str,
+    seats: int,
+    samples: list[Holder],
+    unlisted_clients: Sequence[Holder],
 ) -> bool:
     """Whether a catch-all EXCLUDE rule applies, or there are ``samples`` and all are denied."""
-    if all(_is_excluded(rules, feature, client) for client in _UNLISTED_CLIENTS):
+    if all(_is_excluded(rules, feature, client) for client in unlisted_clients):
         return True
     denials = (_explain_denial(rules, feature, seats, client) for client in samples)
     return bool(samples) and all(denials)
@@ -84,7 +111,7 @@ def _denies_everyone(
 
 def _is_excluded(rules: OptionsFileRuleIndex, feature: str, client: Holder) -> bool:
     error = rules.check_access(feature, client)
-    return error is not None and str(error.body["type"]).endswith(":excluded")
+    return error is not None and is_exclusion(error)
 
 
 def _explain_denial(rules: OptionsFileRuleIndex, feature: str, seats: int, client: Holder) -> str:
@@ -109,12 +136,12 @@ def _iter_client_values(
     Groups are expanded to their members, and names that could never match a client are skipped.
     """
     for rule in rules:
-        rule_type = rule.type or ""
-        name = rule.name or ""
-        value_type = {"GROUP": "USER", "HOST_GROUP": "HOST"}.get(rule_type, rule_type)
-        is_group = value_type != rule_type
-        values = groups.get((rule_type, name), ()) if is_group else (name,)
-        for value in values:
+        if rule.target is None:
+            continue
+        rule_type, name = rule.target
+        value_type = MEMBER_TYPES.get(rule_type, rule_type)
+        members = groups.get(rule.target, ()) if rule_type in MEMBER_TYPES else (name,)
+        for value in (value for member in members for value in expand_name(value_type, member)):
             if value_type not in _CLIENT_FIELD_BY_RULE_TYPE or can_never_match(value_type, value):
                 continue
             if value_type == "HOST" and is_like_address(value):
@@ -123,18 +150,20 @@ def _iter_client_values(
                 yield _CLIENT_FIELD_BY_RULE_TYPE[value_type], value
 
 
-def _build_sample_clients(field_values: Iterable[tuple[str, str]]) -> list[Holder]:
+def _build_sample_clients(
+    field_values: Iterable[tuple[str, str]], unlisted_clients: Sequence[Holder]
+) -> list[Holder]:
     """Build a client for every combination of user, host, display and address, to test rules on.
 
     Each field takes the given values, plus placeholders that no rule mentions. Return an empty list
-    if the test cannot be exhaustive, because of a wildcard or too many combinations.
+    if the test cannot be exhaustive, because of a wildcard, a network or too many combinations.
     """
     values = {
-        field: [client[field] for client in _UNLISTED_CLIENTS] for field in _UNLISTED_CLIENTS[0]
+        field: list(dict.fromkeys(client[field] for client in unlisted_clients))
+        for field in unlisted_clients[0]
     }
-    values["display"] = [""]
     for field, value in islice(field_values, MAX_SAMPLE_CLIENTS):
-        if "*" in value:
+        if has_wildcard(value) or parse_address_range(value):
             return []
         values[field].append(value)
     if prod(map(len, values.values())) > MAX_SAMPLE_CLIENTS:

@@ -80,6 +80,8 @@ def borrow_limit_s(
     usable_lines = [
         line for line in lines if line.is_valid_at(wall_s) and covers_version(line, request.version)
     ]
+    if rules and (denied_lines := rules.find_denied_lines(request.feature, request.client)):
+        usable_lines = [line for line in usable_lines if line.key not in denied_lines]
     if rules is not None and all(line.suite for line in usable_lines):
         line_limits = [_suite_borrow_limit_s(request, line, rules) for line in usable_lines]
     else:

@@ -1,8 +1,8 @@
 """Look up the options file rules that apply to a feature and a client (G7).
 
 A checkout must pass EXCLUDE, INCLUDE (if the feature has such rules), MAX and RESERVE, in that
-order. The first two are checked here. The others depend on current usage, so `allocation` checks
-them.
+order. `access_lists` checks the first two. The others depend on current usage, so
+`allocation` checks them.
 """
 
 from __future__ import annotations
@@ -13,15 +13,18 @@ from math import inf
 from operator import attrgetter
 from typing import NamedTuple
 
-from palclient.licenses.options.names import RuleTarget, is_like_address
+from palclient.licenses.options.name_forms import RuleTarget
+from palclient.licenses.options.names import is_like_address, normalize_name
 from palclient.licenses.options.reader import OptionRule, OptionsFile, make_matcher
-from palclient.licenses.versions import version_key
 from palclient.text.pacing import paced
+from palserver.licensing.rules.access_lists import AccessLists
 from palserver.licensing.rules.reservations import ReserveLines
+from palserver.licensing.rules.rule_scopes import Pools, resolve_rules
 from palserver.model.addresses import normalize_ip_address
-from palserver.model.license_lines import PoolLicenseLine
-from palserver.model.problems import ApiResponse, problem_response
+from palserver.model.license_lines import LineKey, PoolLicenseLine
+from palserver.model.problems import ApiResponse
 from palserver.model.requests import ADDRESS_KEY, Checkout
+from palserver.model.seats import SeatGrant
 from palserver.model.timing import HOUR_S
 
 Holder = Mapping[str, object]
@@ -29,6 +32,9 @@ Holder = Mapping[str, object]
 
 _CLIENT_FIELDS = ("user", "host", "display", ADDRESS_KEY)
 _line_number = attrgetter("line")
+_ACCESS_KEYWORDS = frozenset({"INCLUDE", "INCLUDEALL", "EXCLUDE", "EXCLUDEALL"})
+_BORROW_ACCESS_KEYWORDS = frozenset({"INCLUDE_BORROW", "EXCLUDE_BORROW"})
+_MAX_CACHED_RESULTS = 10_000
 
 COUNTED_KEYWORDS = ("MAX", "RESERVE", "LINGER")
 """The rules that require the server to count seats per holder."""
@@ -57,73 +63,64 @@ class HolderQuotas(NamedTuple):
     reserve_lines: ReserveLines
 
 
-def build_option_rules(
-    options: OptionsFile, lines: Mapping[str, Sequence[PoolLicenseLine]]
-) -> OptionsFileRuleIndex:
-    """Index an options file's rules, resolving versions and packages against the license lines."""
-    versions = {}
-    packages = {}
-    suites = {}
-    for feature, pool in lines.items():
-        versions[feature] = _versions_for_rules(pool)
-        # A suite is a package with seats of its own. Its rules apply to those seats, whereas a
-        # plain package's rules apply to each feature in it.
-        packages[feature] = {line.package for line in pool if not line.suite}
-        suites[feature] = {line.suite for line in pool if line.suite}
-    return OptionsFileRuleIndex(options, versions, packages, suites)
-
-
-def _versions_for_rules(pool: Sequence[PoolLicenseLine]) -> set[str]:
-    """Return the versions for which a rule with ``VERSION=`` takes effect on this pool.
-
-    Such a rule applies to the whole pool. Non-preferred overlapping orders are omitted, so that a
-    rule for one of their versions cannot restrict the users of the preferred order.
-    """
-    preferred_versions = {line.version for line in pool if not line.overlap_rank}
-    return preferred_versions or {line.version for line in pool}
+def build_option_rules(options: OptionsFile, lines: Pools) -> OptionsFileRuleIndex:
+    """Index an options file's rules, resolving features and qualifiers against license lines."""
+    return OptionsFileRuleIndex(options, lines)
 
 
 class OptionsFileRuleIndex:
     """Looks up the options file rules that apply to a feature and a holder.
 
-    Args:
-        options: The options file.
-        versions: The licensed versions of each feature. A rule such as ``DRAW:VERSION=8.0`` applies
-            to all of the feature's seats if its version is listed, and is ignored otherwise.
-        packages: The non-suite packages that contain each feature. Their rules apply to it too.
-        suites: The suites that contain each feature. A RESERVE rule for a suite also reserves seats
-            of the feature, because a suite seat alone would be useless.
+    Attributes:
+        effective_rules: The rules, as `resolve_rules` returns them.
+        needs_counts: Whether any rule depends on current usage.
     """
 
-    def __init__(
-        self,
-        options: OptionsFile,
-        versions: Mapping[str, Collection[str]],
-        packages: Mapping[str, Collection[str]] | None = None,
-        suites: Mapping[str, Collection[str]] | None = None,
-    ) -> None:
+    def __init__(self, options: OptionsFile, pools: Pools) -> None:
         """Index the rules and set up caches, so that a checkout never scans the options file."""
-        self._versions = {name: set(map(version_key, values)) for name, values in versions.items()}
-        self._packages = packages or {}  # Product bundles.
-        self._suites = suites or {}  # Bundles that also have a seat count of their own.
-        # Rules by (feature, keyword), and by (feature, keyword, whom the rule applies to).
+        self._pools = pools
+        self._has_exact_case = options.has_exact_case
+        self.effective_rules = rules = list(resolve_rules(options.enforced_rules, pools))
+        self.needs_counts = any(rule.keyword in COUNTED_KEYWORDS for rule in options.rules)
+        self._access = AccessLists((r for r in rules if r.keyword in _ACCESS_KEYWORDS), pools)
+        self._borrow_access = AccessLists(
+            (rule for rule in rules if rule.keyword in _BORROW_ACCESS_KEYWORDS), pools
+        )
+        # A plain package's rules apply to each feature in it. A suite has seats of its own, but a
+        # RESERVE rule for it also reserves the feature, because a suite seat alone is useless.
+        self._packages = {
+            feature: {line.package for line in pool if not line.suite}
+            for feature, pool in pools.items()
+        }
+        self._suites = {
+            feature: {line.suite for line in pool if line.suite} for feature, pool in pools.items()
+        }
+        self._features_with_line_rules = {
+            feature
+            for feature, suites in self._suites.items()
+            if any(map(self._access.differs_by_line, (feature, *suites)))
+        }
+        # The other rules by (feature, keyword), and by (feature, keyword, whom they apply to).
         self._by_keyword: dict[tuple[str | None, str], list[OptionRule]] = {}
         self._by_target: dict[tuple[str | None, str, RuleTarget], list[OptionRule]] = {}
         # Seat quotas that apply to every user or every group, by feature.
         self._default_max_rules: dict[str | None, list[OptionRule]] = {}
-        for rule in filter(self._applies_to_licensed_version, paced(options.enforced_rules)):
-            self._index_rule(rule)
+        for rule in paced(rules):
+            if rule.keyword not in _ACCESS_KEYWORDS and rule.keyword not in _BORROW_ACCESS_KEYWORDS:
+                self._index_rule(rule)
         self._matcher = make_matcher(options, self._list_rule_targets(options))
-        # Whether any rule depends on current usage.
-        self.needs_counts = any(rule.keyword in COUNTED_KEYWORDS for rule in options.rules)
-        self._cached_targets = lru_cache(maxsize=10_000)(self._find_targets)
-        self._cached_quotas = lru_cache(maxsize=10_000)(self._find_quotas)
-        self._rules_for = lru_cache(maxsize=10_000)(self._find_rules)
-        self.count_reserved_for_any_version = lru_cache(maxsize=10_000)(self._sum_reserved)
+        cache = lru_cache(maxsize=_MAX_CACHED_RESULTS)
+        self._cached_targets = cache(self._find_targets)
+        self._cached_quotas = cache(self._find_quotas)
+        self._cached_denied_lines = cache(self._find_denied_lines)
+        self._denied_lines_by_holder: dict[tuple[str, str], frozenset[LineKey]] = {}
+        self._rules_for = cache(self._find_rules)
+        self.count_reserved_for_any_version = cache(self._sum_reserved)
 
     def _list_rule_targets(self, options: OptionsFile) -> list[RuleTarget]:
         """List everyone that the rules apply to, such as ``("USER", "ann")``."""
-        targets = [target for _, _, target in self._by_target]
+        rules = paced(self.effective_rules)
+        targets = [target for rule in rules if not rule.limits_each and (target := rule.target)]
         if self._default_max_rules:  # Default quotas depend on each client's groups.
             targets += [(group.kind, group.name) for group in options.groups]
         return targets
@@ -133,42 +130,70 @@ class OptionsFileRuleIndex:
         self._by_keyword.setdefault((rule.feature, rule.keyword), []).append(rule)
         if rule.limits_each:  # A default quota for ALL_USERS or ALL_GROUPS.
             self._default_max_rules.setdefault(rule.feature, []).append(rule)
-        elif rule.type and rule.name:
-            key = rule.feature, rule.keyword, (rule.type, rule.name)
-            self._by_target.setdefault(key, []).append(rule)
+        elif target := rule.target:
+            self._by_target.setdefault((rule.feature, rule.keyword, target), []).append(rule)
 
     def check_access(self, feature: str, holder: Holder) -> ApiResponse | None:
-        """Return an error if EXCLUDE or INCLUDE rules deny this holder access to a feature."""
-        return self._check_access_lists(
-            feature, holder, ("EXCLUDE", "EXCLUDEALL"), ("INCLUDE", "INCLUDEALL")
-        )
-
-    def _check_access_lists(
-        self, feature: str, holder: Holder, exclude: tuple[str, ...], include: tuple[str, ...]
-    ) -> ApiResponse | None:
-        """Check a holder against a feature's denylist and allowlist; return an error if denied.
-
-        ``exclude`` and ``include`` are the rule keywords that make up the two lists. The denylist
-        takes precedence, and an empty allowlist allows everyone.
-        """
-        deny_rules = self._rules_for(feature, *exclude)
-        allow_rules = self._rules_for(feature, *include)
-        if not (deny_rules or allow_rules):
-            return None
-        targets = self._cached_targets(*map(holder.get, _CLIENT_FIELDS))
-        exclusions = self._matching_rules(feature, exclude, targets)
-        if rule := min(exclusions, key=_line_number, default=None):
-            detail = f"Line {rule.line} of the options file excludes {rule.type} {rule.name}."
-            return problem_response("excluded", detail, feature=feature)
-        if allow_rules and not any(self._matching_rules(feature, include, targets)):
-            lines = ", ".join(str(rule.line) for rule in allow_rules[:10])
-            detail = f"This client is not on the include list in the options file (line {lines})."
-            return problem_response("not-included", detail, feature=feature)
-        return None
+        """Return an error if EXCLUDE or INCLUDE rules deny this holder every line of a feature."""
+        return self._check_lists(self._access, feature, holder)
 
     def check_borrow_access(self, feature: str, holder: Holder) -> ApiResponse | None:
         """Return an error if EXCLUDE_BORROW or INCLUDE_BORROW bars this holder from borrowing."""
-        return self._check_access_lists(feature, holder, ("EXCLUDE_BORROW",), ("INCLUDE_BORROW",))
+        return self._check_lists(self._borrow_access, feature, holder)
+
+    def _check_lists(self, lists: AccessLists, feature: str, holder: Holder) -> ApiResponse | None:
+        if not lists.has_rules(feature):
+            return None
+        return lists.check(feature, self._cached_targets(*map(holder.get, _CLIENT_FIELDS)))
+
+    def has_line_rules(self, feature: str) -> bool:
+        """Whether qualifiers make some of the feature's lines admit other clients than the rest."""
+        return feature in self._features_with_line_rules
+
+    def has_own_allowlist(self, feature: str, line: PoolLicenseLine) -> bool:
+        """Whether an INCLUDE rule with a qualifier selects this line of the feature."""
+        return self.has_line_rules(feature) and self._access.has_own_allowlist(feature, line)
+
+    def check_line_access(
+        self, feature: str, line: PoolLicenseLine, holder: Holder
+    ) -> ApiResponse | None:
+        """Return an error if EXCLUDE or INCLUDE rules deny this holder one line of a feature."""
+        targets = self._cached_targets(*map(holder.get, _CLIENT_FIELDS))
+        return self._check_line(feature, line, targets)
+
+    def _check_line(
+        self, feature: str, line: PoolLicenseLine, targets: Collection[RuleTarget]
+    ) -> ApiResponse | None:
+        error = self._access.check_line(feature, line.key, targets)
+        if error is None and line.origin and self._access.differs_by_line(line.suite):
+            # A component's seat comes with a seat of the suite from the same license line.
+            suite_key = line.origin.line, line.origin.version
+            return self._access.check_line(line.suite, suite_key, targets)
+        return error
+
+    def find_denied_lines(self, feature: str, holder: Holder) -> frozenset[LineKey]:
+        """Return the lines that this holder may not use; none unless `has_line_rules`."""
+        if feature not in self._features_with_line_rules:
+            return frozenset()
+        return self._cached_denied_lines(feature, *map(holder.get, _CLIENT_FIELDS))
+
+    def _find_denied_lines(self, feature: str, *client_fields: object) -> frozenset[LineKey]:
+        targets = self._cached_targets(*client_fields)
+        pool = self._pools[feature]
+        return frozenset(line.key for line in pool if self._check_line(feature, line, targets))
+
+    def may_move(self, feature: str, grant: SeatGrant, target: PoolLicenseLine) -> bool:
+        """Whether the holder of ``grant`` may be moved to the license line ``target``."""
+        if feature not in self._features_with_line_rules:
+            return True
+        # One checkout can examine every holder, so avoid decoding each of them again.
+        cached = self._denied_lines_by_holder
+        key = feature, grant.holder_json
+        if key not in cached:
+            if len(cached) >= _MAX_CACHED_RESULTS:
+                cached.clear()
+            cached[key] = self.find_denied_lines(feature, grant.holder_with_metadata)
+        return target.key not in cached[key]
 
     def max_borrow_s(self, feature: str) -> float:
         """Return the feature's last MAX_BORROW_HOURS value in seconds, or infinity if unset."""
@@ -193,7 +218,11 @@ class OptionsFileRuleIndex:
         """Count a feature's reserved seats, excluding rules for a specific version or a suite."""
         suites = self._suites.get(feature, ())
         rules = [rule for rule in self.reserve_rules(feature) if rule.feature not in suites]
-        return sum(rule.count or 0 for rule in rules if rule.qualifier is None)
+        return sum(
+            rule.count or 0
+            for rule in rules
+            if rule.qualifier is None or rule.qualifier[0] != "VERSION"
+        )
 
     def has_max_or_reserve(self, feature: str) -> bool:
         """Whether the feature has a MAX or RESERVE rule, so that its holders must be counted."""
@@ -215,7 +244,8 @@ class OptionsFileRuleIndex:
     def _find_quotas(self, feature: str, *client_fields: object) -> HolderQuotas:
         """Compute `get_quotas` from a client's user, host, display and address, uncached."""
         targets = self._cached_targets(*client_fields)
-        limits = self._find_max_limits(feature, str(client_fields[0]), targets)
+        user = normalize_name(str(client_fields[0]), has_exact_case=self._has_exact_case)
+        limits = self._find_max_limits(feature, user, targets)
         reserve_rules = self._matching_rules(feature, ["RESERVE"], targets)
         return HolderQuotas(tuple(limits), tuple(sorted(map(_line_number, reserve_rules))))
 
@@ -267,7 +297,7 @@ class OptionsFileRuleIndex:
     def _scopes(self, feature: str, keyword: str) -> set[str | None]:
         """Return the feature and package names whose ``keyword`` rules apply to ``feature``.
 
-        Suites only pass on their RESERVE rules. None represents global rules such as EXCLUDEALL.
+        Suites only pass on their RESERVE rules. None represents global rules such as TIMEOUTALL.
         """
         suites = self._suites.get(feature, ()) if keyword == "RESERVE" else ()
         return {feature, None, *self._packages.get(feature, ()), *suites}
@@ -286,12 +316,6 @@ class OptionsFileRuleIndex:
             for scope in self._scopes(feature, keyword):
                 for target in targets:
                     yield from self._by_target.get((scope, keyword, target), ())
-
-    def _applies_to_licensed_version(self, rule: OptionRule) -> bool:
-        if rule.qualifier is None:
-            return True
-        key, value = rule.qualifier
-        return key == "VERSION" and version_key(value) in self._versions.get(rule.feature or "", ())
 
 
 def _normalize_client(holder: Holder) -> dict[str, str]:

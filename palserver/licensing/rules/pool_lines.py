@@ -131,6 +131,7 @@ def _parse_license_line(
         package=line.name if is_component else "",
         suite=line.name if is_component and is_suite else "",
         sort=int(sort) if is_number(sort) else DEFAULT_SORT,
+        origin=line,
     )
 
 

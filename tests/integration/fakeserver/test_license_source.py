@@ -511,7 +511,7 @@ def test_options_file_is_applied_at_start_and_on_reread(tmp_path: Path) -> None:
     """
     file = tmp_path / "palisade.opt"
     file.write_text(
-        "EXCLUDE X USER bob\nRESERVE 1 X USER ann\nMAX 1 X USER carl\nNOLOG IN\n",
+        "EXCLUDE X USER bob\nRESERVE 1 X USER ann\nMAX 1 X USER carl\nMAX_CONNECTIONS 9\n",
         encoding="ascii",
     )
 
@@ -524,11 +524,11 @@ def test_options_file_is_applied_at_start_and_on_reread(tmp_path: Path) -> None:
         assert checkout_code(triad.primary, "dora") == RESERVED
         assert checkout_code(triad.primary, "ann") == GRANTED
 
-        # The journal records the three rules, and the unsupported NOLOG line.
+        # The journal records the three rules, and the unsupported MAX_CONNECTIONS line.
         options_entry, *_ = triad.journal.named("options")
         assert options_entry.facts["file"] == str(file)
         assert options_entry.facts["rules"] == 3
-        assert "NOLOG is parsed but not enforced" in str(options_entry.facts["problems"])
+        assert "MAX_CONNECTIONS is parsed but not enforced" in str(options_entry.facts["problems"])
 
         # A reread fails if the file is missing.
         file.unlink()

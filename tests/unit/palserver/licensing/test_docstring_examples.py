@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from palclient.licenses.options import addresses, names
+from palclient.licenses.options import addresses, name_forms, names, networks
 from palserver.licensing.allocation import seat_selector
 from palserver.licensing.allocation.free_seats import FreeSeatCounter
 from palserver.licensing.allocation.seat_selector import SeatSelector
@@ -36,7 +36,9 @@ def count_free_seats(master, version):
     ).free
 
 
-@pytest.mark.parametrize("module", [addresses, names, reservations, seat_selector, pool_lines])
+@pytest.mark.parametrize(
+    "module", [addresses, name_forms, names, networks, reservations, seat_selector, pool_lines]
+)
 def test_doctests_pass(module):
     results = doctest.testmod(module)
     assert results.failed == 0

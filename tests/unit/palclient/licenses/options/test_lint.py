@@ -59,23 +59,13 @@ def test_options_flag_suppresses_unused_file_warning(lint, tmp_path):
     assert "not read" not in lint(files, "--options", str(tmp_path / "x.opt"))
 
 
-@pytest.mark.parametrize(
-    "rules",
-    [
-        "GROUP Contractors ann FIRM\\kit\nMAX 3 Fa GROUP Contractors",
-        'EXCLUDE Fa USER "FIRM\\kit"',
-        "INCLUDEALL USER kit@firm.example",
-    ],
-)
-def test_user_name_with_domain_gets_warning(lint, rules):
-    """Windows clients report the user as "kit", so "kit@firm.example" would not match."""
-    output = lint({"main.lic": make_license("a"), "a.opt": rules + "\n"})
+def test_user_name_with_domain_gets_warning_if_file_also_has_short_name(lint):
+    """Windows clients report the user as "kit", which the file treats as another user."""
+    rules = "GROUP Contractors ann FIRM\\kit\nMAX 3 Fa GROUP Contractors\n"
+    assert "will not match" not in lint({"main.lic": make_license("a"), "a.opt": rules})
+    output = lint({"a.opt": rules + "EXCLUDE Fa USER kit\n"})
     assert output.count("will not match Windows clients") == 1
-    assert "as in kit." in output
-    # Replacing the name would let an excluded Linux user in.
-    assert "Linux clients in a domain can send the full name, so list both forms" in output
-    # Two lines would reserve twice the seats.
-    assert "For RESERVE and MAX, put them into one GROUP" in output
+    assert "The file also has kit" in output
 
 
 def test_wildcard_with_domain_is_not_advised_to_become_bare_wildcard(lint):
@@ -91,10 +81,10 @@ def test_wildcard_with_domain_is_not_advised_to_become_bare_wildcard(lint):
         ('INCLUDE A:VERSION=2 USER FIRM\\kit\nINCLUDE "A VERSION=2" USER kit', False),
         ("GROUP g kit@firm.example ann\nGROUP g kit\nMAX 1 A GROUP g", False),
         ("GROUP g FIRM\\Kit kit\nGROUPCASEINSENSITIVE ON", False),
-        ("GROUP g FIRM\\Kit kit", True),
-        ("GROUPCASEINSENSITIVE ON\nEXCLUDEALL USER FIRM\\Kit\nEXCLUDEALL USER kit", True),
-        ("EXCLUDE A USER kit@firm.example\nEXCLUDE A USER ann", True),
-        ("EXCLUDE A USER kit@firm.example\nEXCLUDE A HOST kit", True),
+        ("GROUP g FIRM\\Kit kit", False),
+        ("EXCLUDEALL USER FIRM\\Kit\nINCLUDEALL USER ann,kit", True),
+        ("EXCLUDE A USER kit@firm.example\nEXCLUDE A USER ann", False),
+        ("EXCLUDE A USER kit@firm.example\nEXCLUDE A HOST kit", False),
         ("EXCLUDE A USER kit@firm.example\nEXCLUDE B USER kit", True),
         ("EXCLUDE A USER kit@firm.example\nEXCLUDE A:VERSION=2 USER kit", True),
         ("EXCLUDE A USER kit@firm.example\nINCLUDE A USER kit", True),

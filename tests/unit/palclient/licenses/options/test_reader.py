@@ -12,9 +12,9 @@ from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.options.reader import (
     OptionRule,
     OptionsFile,
-    check_options,
     read_options_file,
 )
+from palclient.licenses.options.void_rules import check_options
 from palclient.text.diagnostics import format_diagnostic
 from tests.support.doc_pages import assert_documented_output, read_doc_examples
 
@@ -101,16 +101,12 @@ def test_valid_rule_is_parsed(text: str, rule: OptionRule) -> None:
     assert parse_single_rule(text) == rule
 
 
-def test_trailing_comment_is_ignored_with_warning() -> None:
-    """Older FLEXnet servers only support whole-line comments. A quoted "#" or a ";" starts none."""
+def test_trailing_comment_is_ignored() -> None:
+    """A quoted "#" or a ";" starts none."""
     text = 'GROUP a ann # the boss\nINCLUDE f USER ann # too\nEXCLUDE f USER "#ann"\n; another\n'
     assert parse_options(text).members("GROUP", "a") == ("ann",)
     assert [rule.name for rule in parse_options(text).rules] == ["ann", "#ann"]
-    assert list_diagnostics(text) == [
-        "1:13 warning: Comment at the end of a line.",
-        "2:20 warning: Comment at the end of a line.",
-        "4:1 error: Unknown option ;.",
-    ]
+    assert list_diagnostics(text) == ["4:1 error: Unknown option ;."]
 
 
 def test_group_lines_with_same_kind_and_name_are_merged() -> None:
@@ -131,8 +127,8 @@ def test_group_lines_with_same_kind_and_name_are_merged() -> None:
     "rule, matches",
     [
         ("USER ann", True),
-        ("USER Ann", False),
-        ("USER a?n", False),
+        ("USER Ann", True),
+        ("USER a?n", True),
         ("USER a[n]n*", False),
         ("USER a*", True),
         ('PROJECT ""', False),
@@ -161,19 +157,17 @@ def test_rule_matches_only_clients_it_names(rule: str, matches: bool) -> None:  
     assert not options.is_meant(options.rules[0], user="", host="", project="")
 
 
-def test_groupcaseinsensitive_affects_only_group_members() -> None:
+def test_case_is_ignored_unless_groupcaseinsensitive_is_off() -> None:
     text = (
         "GROUP team Ann BOB\nHOST_GROUP lab PC*\nINCLUDE f GROUP team\nINCLUDE f HOST_GROUP lab\n"
+        "INCLUDE f USER Ann\nINCLUDE f HOST PC1\nINCLUDE f DISPLAY PC1\n"
     )
-    for setting, expected in (("ON", True), ("on", True), ("OFF", False)):
-        options = parse_options(f"{text}INCLUDE f USER Ann\nGROUPCASEINSENSITIVE {setting}\n")
+    for setting in ("", "GROUPCASEINSENSITIVE on", "GROUPCASEINSENSITIVE off"):
+        options = parse_options(text + setting)
         assert options.problems == ()
-        # The rules are for the GROUP, the HOST_GROUP and the USER, in that order.
-        assert [options.is_meant(rule, user="ann", host="pc1") for rule in options.rules] == [
-            expected,
-            expected,
-            False,
-        ]
+        assert options.ignores_group_case is setting.endswith("on")
+        matches = {options.is_meant(rule, user="ann", host="pc1") for rule in options.rules}
+        assert matches == {not setting.endswith("off")}
 
 
 @pytest.mark.parametrize(
@@ -278,9 +272,10 @@ def test_internet_rule_matches_ipv4_and_ipv6_wildcards(
     "text",
     [
         "10.0.0",
-        "10.0.0.0/8",
+        "10.0.0.0/33",
+        "10.0.0.1,x",
         "10.0.0.0/*",
-        "10.0.0.1-9",
+        "10.0.0.9-1",
         "300.*",
         "1.*.3.4.5",
         "x*",
@@ -289,7 +284,6 @@ def test_internet_rule_matches_ipv4_and_ipv6_wildcards(
     ],
 )
 def test_invalid_internet_pattern_is_error(text: str) -> None:
-    """FLEXnet documents wildcards, but neither netmasks nor ranges."""
     (problem,) = parse_options(f"INCLUDE f INTERNET {text}").errors
     assert problem.message == f"{text} is not an IP address."
 
@@ -300,7 +294,7 @@ def test_unenforced_options_are_parsed_with_warning() -> None:
         ("MAX_CONNECTIONS", ("3600",), 1),
         ("NOLOG", ("QUEUED",), 2),
     ]
-    assert [problem.severity for problem in options.problems] == ["warning", "warning"]
+    assert [problem.severity for problem in options.problems] == ["warning"]
     assert options.errors == ()
 
 
@@ -340,7 +334,7 @@ LICENSE = read_license_file(
     "text, expected",
     [
         ("MAX 1 f USER a\nMAX 1 s USER a\nMAX 1 part USER a\nINCLUDEALL USER a\n", []),
-        ("MAX 1 F USER a\n", ["1: The license has no feature F."]),
+        ("MAX 1 F USER a\nMAX 1 g USER a\n", ["2: The license has no feature g."]),
         (
             "TIMEOUTALL 900\nTIMEOUT f:VERSION=1.0 900\nTIMEOUT g 9\n",
             ["3: The license has no feature g."],
@@ -434,17 +428,3 @@ def test_invalid_include_line_is_dropped(line: str) -> None:
     options = parse_options(f"EXCLUDE f USER bob\n{line}\n")
     assert len(options.errors) == 1
     assert [rule.keyword for rule in options.rules] == ["EXCLUDE"]
-
-
-@pytest.mark.parametrize("line", ["EXCLUDE {} USER ann", "TIMEOUT {} 900"])
-def test_misspelled_or_empty_feature_qualifier_is_reported(line: str) -> None:
-    """A typo in a qualifier such as ``:VERSION=8.0`` would make the rule match nothing."""
-
-    def problems_for(feature: str) -> str:
-        return "\n".join(map(str, read_options_file(line.format(feature).encode()).problems))
-
-    assert "Did you mean VERSION?" in problems_for("F:VERSON=8.0")
-    assert "VERSION= has no value" in problems_for("F:VERSION=")
-
-    # Valid qualifiers add no problems.
-    assert problems_for("F:asset_info=12") == problems_for('"F VERSION=8.0"') == problems_for("F")

@@ -25,6 +25,8 @@ def explain_lockout(options):
         ("INCLUDE A USER ann\nEXCLUDE A USER ann\nEXCLUDE A HOST lab*", 1),
         ("INCLUDE A HOST 10.0.0.1\nEXCLUDE A INTERNET 10.*", 1),
         ("MAX 0 A USER ALL_USERS", 1),
+        ("INCLUDE a USER Ann,bob\nEXCLUDE A USER ann;BOB", 1),
+        ("EXCLUDE A INTERNET 0.0.0.0/0", 1),
         ("EXCLUDE A USER ann\nRESERVE 1 A USER ann\nRESERVE 1 A USER ann", 2),
     ],
 )
@@ -37,6 +39,13 @@ def test_rules_that_deny_everyone_are_reported_with_line(options, line):
     [
         "EXCLUDE A INTERNET 192.*",
         "INCLUDEALL USER ann",
+        "INCLUDE a USER ann,bob\nEXCLUDE A USER ann",
+        "INCLUDE A USER 'ann'",
+        "INCLUDE A HOST lab-??",
+        "INCLUDE A HOST .lab.example",
+        "INCLUDE A HOST 10.0.0.0/8",
+        "INCLUDE A INTERNET 10.0.0.5-9",
+        "EXCLUDE A INTERNET 0.0.0.0-9.255.255.255,11.0.0.0-255.255.255.255",
         "INCLUDE P DISPLAY tty1",
         "INCLUDE A HOST 10.0.0.1",
         "INCLUDE A USER 10.0.0.1",

@@ -41,13 +41,10 @@ def parse_holder(text: str) -> dict[str, object]:
     return {"user": user, "host": host or "pc"}
 
 
-def access_error_code(
-    lines: Iterable[str], holder: str, feature: str = FEATURE, licensed_versions: Iterable[str] = ()
-) -> object:
+def access_error_code(lines: Iterable[str], holder: str) -> object:
     """Return the error code if these INCLUDE and EXCLUDE lines deny ``holder``, or else None."""
-    denial = OptionsFileRuleIndex(
-        parse_options(*lines), {FEATURE: frozenset(licensed_versions)}
-    ).check_access(feature, parse_holder(holder))
+    rules = OptionsFileRuleIndex(parse_options(*lines), {FEATURE: ()})
+    denial = rules.check_access(FEATURE, parse_holder(holder))
     return denial and denial.body["code"]
 
 
@@ -71,7 +68,8 @@ def access_error_code(
         ),
         (["HOST_GROUP lab pc7", "INCLUDE RISK HOST_GROUP lab"], None, NOT_INCLUDED),
         (["EXCLUDE RISK HOST pc7"], EXCLUDED, None),
-        (["EXCLUDE RISK USER Ann"], None, None),
+        (["EXCLUDE RISK USER Ann"], EXCLUDED, None),
+        (["EXCLUDE risk USER ann"], EXCLUDED, None),
         (["INCLUDE RISK INTERNET 127.*.*.*"], None, None),
         (["EXCLUDE RISK INTERNET 10.*.*.*"], None, None),
     ],
@@ -82,16 +80,6 @@ def test_include_and_exclude_lists_decide_access(
     """EXCLUDE is checked first. An INCLUDE list denies everyone who is not on it."""
     assert access_error_code(lines, "ann@pc7") == ann_error
     assert access_error_code(lines, "bob@pc8") == bob_error
-
-
-def test_version_rule_applies_only_if_that_version_is_licensed() -> None:
-    rule = ["EXCLUDE RISK:VERSION=8.0 USER ann"]
-    assert access_error_code(rule, "ann", licensed_versions=["8.0", "9.0"]) == EXCLUDED
-    assert access_error_code(rule, "ann", licensed_versions=["9.0"]) is None
-    assert (
-        access_error_code(["EXCLUDE RISK:KEY=8.0 USER ann"], "ann", licensed_versions=["8.0"])
-        is None
-    )
 
 
 def test_group_max_counts_seats_of_all_members() -> None:
@@ -324,17 +312,17 @@ def test_max_counts_and_lingering_seats_survive_failover() -> None:
 
 def test_lowest_max_overdraft_rule_takes_effect():
     options = parse_options("MAX_OVERDRAFT A 2", "MAX_OVERDRAFT A 1", "MAX_OVERDRAFT A 3")
-    assert OptionsFileRuleIndex(options, versions={}).max_overdraft("A") == 1
+    assert OptionsFileRuleIndex(options, {}).max_overdraft("A") == 1
 
 
 def test_highest_borrow_lowwater_rule_takes_effect():
     options = parse_options("BORROW_LOWWATER A 2", "BORROW_LOWWATER A 3", "BORROW_LOWWATER A 1")
-    assert OptionsFileRuleIndex(options, versions={}).borrow_lowwater("A").count == 3
+    assert OptionsFileRuleIndex(options, {}).borrow_lowwater("A").count == 3
 
 
 def test_first_linger_rule_takes_effect():
     options = parse_options("LINGER A 20", "LINGER A 30", "LINGER A 10")
-    assert OptionsFileRuleIndex(options, versions={}).linger_s("A") == 20
+    assert OptionsFileRuleIndex(options, {}).linger_s("A") == 20
 
 
 def test_exclusion_reports_first_matching_line_and_clients_display():

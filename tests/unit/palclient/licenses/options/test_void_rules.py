@@ -1,0 +1,63 @@
+"""Listing the rules that have no effect under a license."""
+
+import pytest
+
+from palclient import read_license_file, read_options_file
+from palclient.licenses.options.void_rules import check_options, find_void_rules
+
+LICENSE = read_license_file(
+    b"SERVER h ANY 27000\nVENDOR v\n"
+    b"INCREMENT SKETCH v 1.0 permanent 3 asset_info=12 ISSUER=Acme SIGN=1\n"
+    b"INCREMENT SKETCH v 2.0 31-dec-2030 3 ISSUER=Acme SIGN=2\n"
+)
+
+
+def find(text, **arguments):
+    return find_void_rules(read_options_file(text.encode()), LICENSE, **arguments)
+
+
+@pytest.mark.parametrize(
+    "text, expected",
+    [
+        ("INCLUDE SKETH USER ann", "Did you mean SKETCH?"),
+        ("TIMEOUT sketh 900", "Did you mean SKETCH?"),
+        ("INCLUDE SKETCH:VERSION=3.0 USER ann", "has version 3.0"),
+        ("EXCLUDE SKETCH:asset_info=13 USER ann", "has ASSET_INFO=13"),
+        ("EXCLUDE SKETCH:VERSON=1.0 USER ann", "has VERSON=1.0"),
+        ("EXCLUDE SKETCH:VERSION= USER ann", "has VERSION=."),
+        ("MAX 1 SKETCH:asset_info=12 USER ann", "selects only some license lines"),
+        ("EXCLUDEALL PROJECT x", "PROJECT is not enforced"),
+        ("# Rules EXCLUDE SKETCH USER eve EXCLUDE SKETCH USER mal", "Line breaks are missing"),
+        ("RESERVE 1 SKETCH USER ann,bob", "does not accept a list"),
+        ("GROUP staff ann\nINCLUDE SKETCH USER staff", "not as the GROUP"),
+        ("GROUP staff ann\nGROUP everyone staff", "cannot be nested"),
+        ("EXCLUDE SKETCH HOST lab[1-9]", "never matches"),
+    ],
+)
+def test_void_rule_is_listed_with_cause_and_stable_identity(text, expected):
+    (void_rule,) = find(text)
+    assert expected in f"{void_rule.message} {void_rule.advice}"
+    (moved,) = find("NOLOG IN\n" + text.replace(" ", "  "))
+    assert moved.identity == void_rule.identity
+    assert moved.line == void_rule.line + 1
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "INCLUDE sketch USER ann,bob",
+        "INCLUDE SKETCH:EXPDATE=31-DEC-2030 HOST 10.0.0.0/8",
+        "MAX 1 SKETCH:ISSUER=Acme USER ALL_USERS",
+        "MAX 1 SKETCH:VERSION=2 USER 'ann'",
+    ],
+)
+def test_effective_rule_is_neither_listed_nor_reported(text):
+    assert find(text) == []
+    assert check_options(read_options_file(text.encode()), LICENSE) == ()
+
+
+def test_rule_for_feature_of_other_server_is_listed_only_on_request():
+    text = "INCLUDE MODELER USER ann\nMAX 1 MODELER:VERSION=9 PROJECT x"
+    assert find(text) == []
+    first, second = find(text, lists_unrelated=True)
+    assert first.identity != second.identity
