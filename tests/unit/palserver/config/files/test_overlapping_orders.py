@@ -308,7 +308,7 @@ def test_overlapping_orders_are_not_summed_against_seat_limit(server):
 def test_reread_and_lint_report_combined_seats_of_two_orders(server, capsys):
     """A two-seat upgrade overlaps a ten-seat license, so the total must be reported as ten."""
     server.add_order("a", TEN_PERMANENT_V1_SEATS).start().add_order("b", TWO_EXPIRING_V2_SEATS)
-    server.options.write_text("RESERVE 11 F USER ann\nEXCLUDE F:VERSION=2.0 USER bob\n")
+    server.options.write_text("RESERVE 11 F USER ann\nMAX 1 F:VERSION=1.0 USER bob\n")
     result = server.run(server.admin.reread())
     assert result["features"] == {"F": 10}
     assert result["summary"] == [
