@@ -246,15 +246,15 @@ def explain_ignored_options(
 def find_misnamed_options(licenses: Sequence[LicenseFile]) -> dict[str, str]:
     """Return the files that were plainly meant as the options file, with the cure for each.
 
-    Call this if there is no options file. Unlike `explain_ignored_options`, it omits doubtful
-    cases, such as ``other.opt`` or ``acme.opt.bak``, so its results justify a refusal.
+    Unlike `explain_ignored_options`, this omits doubtful cases, such as ``other.opt`` or
+    ``acme.opt.bak``, so its results justify a refusal if there is no options file.
     """
     cures = {}
     _, default_paths = list_options_files(licenses)
     for expected in map(Path, default_paths):
         pattern = re.escape(expected.stem) + _MISNAMED_ENDING
         with suppress(OSError):
-            for path in _list_misnamed_options(expected, ()):
+            for path in _list_misnamed_options(expected, default_paths):
                 if re.fullmatch(pattern, path.name, re.IGNORECASE) and path.is_file():
                     cures[str(path)] = f"Rename it to {expected.name}, or remove it."
     for misplaced in _list_misplaced_options(licenses, None):

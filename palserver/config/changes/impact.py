@@ -47,7 +47,8 @@ class ChangeImpact(NamedTuple):
 
     Attributes:
         changes: How the new configuration differs from the previous one.
-        problems: How it revokes seats from running applications, or locks all clients out.
+        problems: How it revokes seats from running applications, locks all clients out, or voids
+            a rule.
         warnings: What else the administrator must do, such as redirecting clients.
         blocked_reason: Why the server would grant no seats, to avoid split-brain; otherwise empty.
     """

@@ -13,4 +13,5 @@ Modules:
     license_paths     the last known good license files, stored across restarts
     options_source    falling back to the last good rules if the options file is unusable
     options_tracker   those rules, stored across restarts
+    ineffective_rules void rules, ambiguous names and misnamed options files
 """

@@ -13,12 +13,16 @@ from pathlib import Path
 
 from palclient.errors import ConfigError
 from palclient.licenses.file.model import LicenseFile
+from palclient.licenses.options.names import GROUP_TYPES
 from palclient.licenses.options.reader import LOST_LINE_ENDS, OptionsFile, read_options_file
+from palclient.licenses.options.void_rules import VoidRule
 from palclient.licenses.site_files import (
     find_misnamed_options,
     find_options_file,
     list_options_files,
 )
+from palclient.text.excerpt import format_excerpt
+from palclient.text.pacing import paced
 from palclient.text.source import REMOVE_TXT_ADVICE, find_hidden_txt
 from palserver.config.files.options_tracker import OptionsRecord, has_rules, read_options_record
 from palserver.config.settings import Settings, strip_directories
@@ -35,7 +39,7 @@ class OptionsSource:
         path: The configured or discovered path, even if the file is missing; otherwise "".
         on_disk: The parsed file, or None if it is missing or unreadable.
         read_error: Why an existing file could not be read.
-        misnamed: If the file is missing, the files that were meant as it, with the cure for each.
+        misnamed: The files that were meant as the options file, with the cure for each.
         fault: What has happened to the file that the server last applied, or "" if nothing has.
         advice: How to correct that fault.
         saved: The last good rules, if they apply because of that fault.
@@ -59,6 +63,11 @@ class OptionsSource:
         """Whether the file exists, but cannot be read or has errors."""
         return bool(self.read_error or (self.on_disk and self.on_disk.errors))
 
+    @property
+    def is_missing(self) -> bool:
+        """Whether there is no options file."""
+        return not (self.on_disk or self.read_error)
+
     def without_saved_rules(self) -> OptionsSource:
         """Accept the file as it is on disk, even if that leaves the server without rules."""
         return replace(self, fault="", advice="", saved=None)
@@ -68,12 +77,13 @@ class OptionsSource:
 
         Only a first start may be refused, because an upgrade must not stop a site that runs.
         """
-        for path, cure in self.misnamed.items():
-            raise ConfigError(
-                f"{path} is not read as the options file, so everyone would be admitted.",
-                path=path,
-                advice=cure,
-            )
+        if self.misnamed and self.is_missing:
+            path, cure = next(iter(self.misnamed.items()))
+            message = f"{path} is not read as the options file, so everyone would be admitted."
+            raise ConfigError(message, path=path, advice=cure)
+        if self.on_disk and (name := next(find_ambiguous_names(self.on_disk), None)):
+            message = f"{self.path}, line {name.line}: {name.message}"
+            raise ConfigError(message, path=self.path, advice=name.advice)
 
     def alerts(self, settings: Settings) -> Iterator[Alert]:
         """Yield an alert if the file has a fault, and say which rules apply."""
@@ -94,7 +104,10 @@ def read_options_source(settings: Settings, licenses: Sequence[LicenseFile]) -> 
     Raises ConfigError if the file cannot be read and no rules are saved.
     """
     path = str(settings.options or find_options_file(licenses) or "")
-    source = OptionsSource(path=path, misnamed={} if path else find_misnamed_options(licenses))
+    misnamed = find_misnamed_options(licenses)
+    if txt_path := path and find_hidden_txt(path):
+        misnamed.setdefault(txt_path, REMOVE_TXT_ADVICE)
+    source = OptionsSource(path=path, misnamed=misnamed)
     error = None
     try:
         source = replace(source, on_disk=read_options_file(path) if path else None)
@@ -102,8 +115,6 @@ def read_options_source(settings: Settings, licenses: Sequence[LicenseFile]) -> 
         error = read_error
         if not isinstance(error.__cause__, FileNotFoundError):
             source = replace(source, read_error=error)
-        elif txt_path := find_hidden_txt(path):
-            source = replace(source, misnamed={txt_path: REMOVE_TXT_ADVICE})
     if not source.is_invalid and not _looks_emptied(source.on_disk):
         return source
     record = read_options_record(settings.state_dir)
@@ -116,6 +127,18 @@ def read_options_source(settings: Settings, licenses: Sequence[LicenseFile]) -> 
         return source
     fault, advice = _explain_fault(source, record, licenses)
     return replace(source, fault=fault, advice=advice, saved=saved)
+
+
+def find_ambiguous_names(options: OptionsFile) -> Iterator[VoidRule]:
+    """Yield the non-ASCII names of an 8-bit file, which depend on a code page that it omits."""
+    if options.is_unicode:
+        return
+    names = [(rule.line, rule.name) for rule in options.rules if rule.type not in GROUP_TYPES]
+    names += [(group.line, member) for group in options.groups for member in group.members]
+    for line, name in paced(names):
+        if name and not name.isascii():
+            message = f"{format_excerpt(name)} is ambiguous, because the file is not UTF-8."
+            yield VoidRule(name, line, message, "Save the file as UTF-8.")
 
 
 def _looks_emptied(options: OptionsFile | None) -> bool:
@@ -131,8 +154,8 @@ def _looks_emptied(options: OptionsFile | None) -> bool:
 
 def _parse_saved_rules(record: OptionsRecord) -> OptionsFile | None:
     """Return the saved rules, or None if there are none or they are damaged."""
-    with suppress(ConfigError, UnicodeError):
-        options = read_options_file(record.text.encode())
+    with suppress(ConfigError, UnicodeError, LookupError):
+        options = read_options_file(record.text.encode(record.encoding))
         if has_rules(options) and not options.errors:
             return replace(options, path=f"{record.path} (saved copy)")
     return None

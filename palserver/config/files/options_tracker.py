@@ -27,11 +27,13 @@ class OptionsRecord(NamedTuple):
         name: The file's name, or "" if it had no rules. Release 0.18.0 stored nothing else.
         path: Where the server looked for the file.
         text: The file's content, or "" if it had no rules.
+        encoding: The encoding that the text was read in.
     """
 
     name: str = ""
     path: str = ""
     text: str = ""
+    encoding: str = "utf-8"
 
 
 def has_rules(options: OptionsFile | None) -> bool:
@@ -47,6 +49,7 @@ def read_options_record(state_dir: Path) -> OptionsRecord:
             name=str(stored["options"]),
             path=str(stored.get("path", "")),
             text=str(stored.get("text", "")),
+            encoding=str(stored.get("encoding", "utf-8")),
         )
     return OptionsRecord()
 
@@ -67,7 +70,8 @@ class OptionsFileTracker:
     def record(self, path: str, options: OptionsFile | None) -> None:
         """Store the options that were applied from ``path``. Blocks."""
         if options and has_rules(options):
-            self._current = OptionsRecord(Path(path).name, path, options.text)
+            encoding = "utf-8" if options.is_unicode else "latin-1"
+            self._current = OptionsRecord(Path(path).name, path, options.text, encoding)
         else:
             self._current = OptionsRecord(path=path)
         self.save()
@@ -77,7 +81,13 @@ class OptionsFileTracker:
         if self.is_saved:
             return
         record = self._current
-        data = {"options": record.name, "path": record.path, "text": record.text}
+        data = {
+            "version": FORMAT_VERSION,
+            "options": record.name,
+            "path": record.path,
+            "text": record.text,
+            "encoding": record.encoding,
+        }
         with suppress(OSError):
-            write_json(self._path, {"version": FORMAT_VERSION, **data})
+            write_json(self._path, data)
             self._stored = record

@@ -18,14 +18,13 @@ def test_failed_write_keeps_old_content_and_leaves_no_temporary_file(tmp_path):
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_file_above_size_limit_is_rejected(tmp_path, monkeypatch):
-    monkeypatch.setattr("palserver.state_dir.json_file.MAX_FILE_BYTES", 3)
+def test_file_above_size_limit_is_rejected(tmp_path):
     path = tmp_path / "state.json"
     path.write_text("123")
-    assert read_json(path) == 123
+    assert read_json(path, limit_bytes=3) == 123
     path.write_text("1234")
     with pytest.raises(ValueError, match="too large"):
-        read_json(path)
+        read_json(path, limit_bytes=3)
 
 
 def test_deeply_nested_file_is_rejected(tmp_path):

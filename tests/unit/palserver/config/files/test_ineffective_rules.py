@@ -1,0 +1,210 @@
+"""A reread rejects a change to the options or the license that makes a rule void."""
+
+import json
+
+import pytest
+
+from palclient import ConfigError
+from palserver.config.changes.comparison import ConfigSummary, compare_configs
+from tests.support.simulated.server import START_S, SimulatedServer
+
+RULE = "EXCLUDE SKETCH USER eve\n"
+SKETCH = "FEATURE SKETCH acme 1.0 permanent 2"
+RENEWAL = "FEATURE SKETCH acme 2.0 permanent 2 START=1-jun-2030 ISSUED=1-feb-2030 SUPERSEDE"
+JOINED_LINES = "# Example Ltd TIMEOUTALL 3600 EXCLUDE F USER eve"
+EIGHT_BIT_RULE = "EXCLUDE F USER jürgen\n".encode("cp1252")
+VOID_LINES = [
+    "EXCLUDE SKECTH USER bob",
+    "INCLUDE SKETCH:VERSION=3.0 USER bob",
+    "EXCLUDE SKETCH:asset_info=7 USER bob",
+    "EXCLUDE SKETCH PROJECT moon",
+    "GROUP staff ann MAX 1 SKETCH USER ann EXCLUDE SKETCH USER bob",
+    "MAX 1 SKETCH USER ann,bob",
+    "GROUP staff ann\nEXCLUDE SKETCH USER staff",
+    "GROUP staff ann\nGROUP all staff",
+]
+
+
+def summarize(config_dir):
+    return ConfigSummary.from_files(config_dir.load())
+
+
+def stored_summary(config_dir):
+    return ConfigSummary.from_json(json.loads(json.dumps(summarize(config_dir).to_json())))
+
+
+def list_problems(old, config_dir):
+    return compare_configs(old, summarize(config_dir), [], START_S).problems
+
+
+@pytest.fixture
+def site(config_dir):
+    """The files of a server that has run before, with one rule for SKETCH."""
+    (config_dir.state_dir / "lock").touch()
+    config_dir.write_license(SKETCH)
+    config_dir.write("acme.opt", RULE)
+    return config_dir
+
+
+@pytest.fixture
+def server(tmp_path):
+    with SimulatedServer(tmp_path, "1.0 permanent 5") as server:
+        server.options.write_text("EXCLUDE F USER eve\n")
+        yield server.start()
+
+
+def reread(server, **flags):
+    return server.run(server.admin.reread(**flags))
+
+
+@pytest.mark.parametrize("lines", VOID_LINES)
+def test_void_rule_is_problem_only_when_new(site, lines):
+    old = stored_summary(site)
+    site.write("acme.opt", f"{RULE}{lines}\n")
+    (problem,) = list_problems(old, site)
+    assert "of acme.opt would have no effect" in problem
+
+    old = stored_summary(site)
+    site.write("acme.opt", f"# Moved down.\n\n{RULE}{lines}\nMAX 1 SKETCH USER cy\n")
+    assert list_problems(old, site) == []
+
+
+@pytest.mark.parametrize(
+    "rule, new_line",
+    [
+        (RULE, "FEATURE SKETCH2 acme 1.0 permanent 2"),
+        ("EXCLUDE SKETCH:VERSION=1.0 USER eve", "FEATURE SKETCH acme 2.0 permanent 2"),
+    ],
+)
+def test_license_that_voids_rule_is_problem(site, rule, new_line):
+    site.write("acme.opt", rule)
+    old = stored_summary(site)
+    site.write_license(new_line)
+    (problem,) = list_problems(old, site)
+    assert "line 1 of acme.opt would have no effect" in problem
+
+
+def test_waiting_renewal_that_will_void_rule_is_problem(site):
+    site.write("acme.opt", "EXCLUDE SKETCH:VERSION=1.0 USER eve")
+    old = stored_summary(site)
+    site.write_license(RENEWAL, name="b.lic")
+    (problem,) = list_problems(old, site)
+    assert "no effect by 2030-06-01" in problem
+
+
+@pytest.mark.parametrize("version", ["1.0", "2.0"])
+def test_new_rule_for_current_or_waiting_line_is_accepted(site, version):
+    site.write_license(RENEWAL, name="b.lic")
+    old = stored_summary(site)
+    site.write("acme.opt", f"EXCLUDE SKETCH:VERSION={version} USER eve")
+    assert list_problems(old, site) == []
+
+
+def test_rule_for_other_servers_feature_blocks_nothing(site):
+    old = stored_summary(site)
+    site.write("acme.opt", f"{RULE}EXCLUDE RENDER USER eve")
+    assert list_problems(old, site) == []
+
+    old = stored_summary(site)
+    site.write_license(SKETCH, "FEATURE RENDER2 acme 1.0 permanent 2")
+    assert list_problems(old, site) == []
+
+
+def test_summary_of_previous_release_knows_no_void_rules(site):
+    """Otherwise, each dormant mistake would count as a change at the upgrade."""
+    site.write("acme.opt", VOID_LINES[0])
+    stored = summarize(site).to_json()
+    del stored["void_keys"]
+    assert list_problems(ConfigSummary.from_json(stored), site) == []
+
+
+def test_long_list_of_void_rules_is_cut(site):
+    old = stored_summary(site)
+    site.write("acme.opt", "".join(f"EXCLUDE SKECTH USER u{n}\n" for n in range(50)))
+    problems = list_problems(old, site)
+    assert len(problems) == 11
+    assert "50 rules" in problems[-1]
+
+
+def test_reread_keeps_old_files_until_forced(server):
+    server.options.write_text("MAX 1 F USER kit,lou")
+    server.write_license("1.0 permanent 9")
+    assert reread(server, preview=True)["needs_force"]
+    with pytest.raises(ConfigError, match="kit,lou"):
+        reread(server)
+    assert server.checkout("a", user="eve") == "excluded"
+    assert server.node.files.features == {"F": 5}
+    (warning,) = server.warnings("files")
+    assert "would have no effect" in warning
+    assert "kit" not in warning
+
+    reread(server, force=True)
+    assert server.checkout("a", user="eve") == 201
+    assert reread(server)["problems"] == []
+
+
+def test_restart_accepts_void_rule_and_warns_without_names(server):
+    server.stop()
+    server.options.write_text("MAX 1 F USER kit,lou")
+    (warning,) = server.start().warnings("files")
+    assert "would have no effect" in warning
+    assert "kit" not in warning
+
+
+def test_file_without_line_breaks_is_rejected_until_forced(server):
+    server.options.write_text(JOINED_LINES)
+    with pytest.raises(ConfigError, match="Line breaks are missing"):
+        reread(server)
+    assert server.checkout("a", user="eve") == "excluded"
+    reread(server, force=True)
+    server.stop()
+    assert server.start().checkout("a", user="eve") == 201
+
+
+def test_newly_misnamed_file_is_rejected(server):
+    server.options.rename(f"{server.options}.txt")
+    with pytest.raises(ConfigError, match=f"Rename it to {server.options.name}"):
+        reread(server)
+    reread(server, force=True)
+    assert server.checkout("a", user="eve") == "excluded"
+    assert reread(server)["problems"] == []
+
+
+def test_old_copy_does_not_block_reread_when_file_goes_missing(server):
+    server.options.with_suffix(".opt.txt").write_text("EXCLUDE F USER bob")
+    reread(server)
+    server.options.unlink()
+    assert reread(server)["problems"] == []
+
+
+def test_reread_rejects_only_new_name_in_8_bit_file(server):
+    server.options.write_bytes(EIGHT_BIT_RULE)
+    with pytest.raises(ConfigError, match="Save the file as UTF-8"):
+        reread(server)
+    server.stop()
+    assert server.start().checkout("a", user="jürgen") == "excluded"
+
+    server.options.unlink()
+    reread(server)
+    server.options.write_bytes(EIGHT_BIT_RULE + b"EXCLUDE F USER bob\n")
+    assert reread(server)["problems"] == []
+
+
+@pytest.mark.parametrize("content", [EIGHT_BIT_RULE, "GROUP staff 山田".encode("shift_jis")])
+def test_first_start_rejects_name_in_8_bit_file(config_dir, content):
+    (config_dir.path / "acme.opt").write_bytes(content)
+    with pytest.raises(ConfigError, match="UTF-8"):
+        config_dir.load()
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        "# Büro\nGROUP büro ann\nEXCLUDE F GROUP büro".encode("cp1252"),
+        "EXCLUDE F USER jürgen".encode(),
+        "EXCLUDE F USER jürgen".encode("utf-16"),
+    ],
+)
+def test_first_start_accepts_unambiguous_file(config_dir, content):
+    (config_dir.path / "acme.opt").write_bytes(content)
+    assert config_dir.load().options.rules
