@@ -12,8 +12,8 @@ from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_json, print_message, print_result, print_table
 from palclient.errors import CheckoutDenied, CheckoutTimeout, NoQuorum, ProtocolError
 from palclient.logs import print_input_warning
-from palclient.models import BorrowedSeat, FeatureUsage
 from palclient.text.excerpt import escape_unprintable
+from palclient.usage import BorrowedSeat, FeatureUsage
 
 if TYPE_CHECKING:
     from palclient.client.client import Client

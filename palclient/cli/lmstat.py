@@ -14,18 +14,11 @@ from palclient.cli.output import pluralize
 from palclient.licenses.file.feature_lines import format_date
 from palclient.lmstat.features import WEEKDAYS
 from palclient.lmstat.servers import DAEMON_PREFIX
-from palclient.models import (
-    DEFAULT_PORTS,
-    ROLES,
-    FeatureUsage,
-    NodeStatus,
-    Reservation,
-    SeatHolder,
-    TriadStatus,
-)
+from palclient.models import DEFAULT_PORTS, ROLES, NodeStatus, TriadStatus
 from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import escape_as_word
 from palclient.text.lexical import normalize_host
+from palclient.usage import FeatureUsage, Reservation, SeatHolder
 
 # Tools expect a vendor daemon; this is the default of `palclient license new`.
 DEFAULT_VENDOR = "palisade"

@@ -27,11 +27,12 @@ from palclient.errors import TriadUnavailable
 from palclient.flexnet_settings import Outranking, find_outranking
 from palclient.lmstat.reader import SIZE_LIMIT_BYTES, LmstatReport, read_lmstat
 from palclient.logs import print_input_warning
-from palclient.models import FeatureUsage, NodeStatus, SeatHolder, TriadStatus
+from palclient.models import NodeStatus, TriadStatus
 from palclient.platforms import CONNECTION_REFUSED_DELAY_S
 from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import escape_unprintable
 from palclient.text.grouping import group_by_message
+from palclient.usage import FeatureUsage, SeatHolder
 
 WATCH_INTERVAL_S = 2.0
 # What a client without TLS sees if the server requires it.

@@ -9,8 +9,9 @@ from datetime import date
 
 from palclient.licenses.file.feature_lines import NO_EXPIRY, parse_date
 from palclient.licenses.versions import version_key
-from palclient.models import FeatureUsage, Holder, Reservation, SeatHolder
+from palclient.models import Holder
 from palclient.text.excerpt import escape_unprintable, format_excerpt
+from palclient.usage import FeatureUsage, Reservation, SeatHolder
 
 # Not from strftime, which depends on the locale.
 WEEKDAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from palclient.lmstat.features import FeatureUsageBuilder
 from palclient.lmstat.lines import ClassifiedLine
-from palclient.models import Reservation, SeatHolder
+from palclient.usage import Reservation, SeatHolder
 
 OMITTED_MESSAGE = "skipped because its feature is unknown"
 _AMBIGUOUS_MESSAGE = "the output is filtered, so this user may belong to another feature"

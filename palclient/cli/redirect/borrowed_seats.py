@@ -14,8 +14,9 @@ from palclient.client.client import Client
 from palclient.core.flow import FailureKind
 from palclient.errors import ConfigError, PalError
 from palclient.formats.servername import parse_servername
-from palclient.models import FeatureUsage, NodeStatus, ServerName
+from palclient.models import NodeStatus, ServerName
 from palclient.text.excerpt import format_excerpt
+from palclient.usage import FeatureUsage
 
 MAX_QUERIED_CLUSTERS = 10
 """The maximum number of old SERVERNAME values to query, all in parallel."""

@@ -7,7 +7,8 @@ import pytest
 from fakeserver import FakeTriad
 from palclient import Client, cli
 from palclient.cli.redirect import borrowed_seats
-from palclient.models import FeatureUsage, Holder, SeatHolder
+from palclient.models import Holder
+from palclient.usage import FeatureUsage, SeatHolder
 from tests.support.ports import unreachable_servername
 from tests.support.processes.children import SLOW_HEARTBEAT_S, WAIT_TIMEOUT_S
 from tests.support.processes.servers import ServerProcess

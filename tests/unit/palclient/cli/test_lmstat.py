@@ -16,15 +16,8 @@ import pytest
 
 from palclient import cli, read_lmstat
 from palclient.cli import lmstat
-from palclient.models import (
-    Endpoint,
-    FeatureUsage,
-    Holder,
-    NodeStatus,
-    Reservation,
-    SeatHolder,
-    TriadStatus,
-)
+from palclient.models import Endpoint, Holder, NodeStatus, TriadStatus
+from palclient.usage import FeatureUsage, Reservation, SeatHolder
 
 REPORT_TIME = datetime(2026, 11, 24, 3, 5)  # noqa: DTZ001 - local time
 

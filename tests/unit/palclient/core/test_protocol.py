@@ -30,7 +30,8 @@ from palclient.core.protocol import (
 )
 from palclient.core.status_request import StatusReply, StatusRequest
 from palclient.core.usage_report import UsageReply, UsageRequest
-from palclient.models import FeatureUsage, Grant, Holder, Reservation, Role, SeatHolder
+from palclient.models import Grant, Holder, Role
+from palclient.usage import FeatureUsage, Reservation, SeatHolder
 from tests.support.simulated.scripted_triad import (
     grant_body,
     make_checkout_request,

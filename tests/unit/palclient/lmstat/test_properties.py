@@ -13,16 +13,8 @@ from hypothesis import strategies as st
 from palclient import read_lmstat
 from palclient.cli.lmstat import format_report
 from palclient.errors import ConfigError
-from palclient.models import (
-    ROLES,
-    Endpoint,
-    FeatureUsage,
-    Holder,
-    NodeStatus,
-    Reservation,
-    SeatHolder,
-    TriadStatus,
-)
+from palclient.models import ROLES, Endpoint, Holder, NodeStatus, TriadStatus
+from palclient.usage import FeatureUsage, Reservation, SeatHolder
 
 pytestmark = pytest.mark.long
 

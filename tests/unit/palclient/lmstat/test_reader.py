@@ -10,7 +10,8 @@ import pytest
 from palclient import cli, read_lmstat
 from palclient.errors import ConfigError
 from palclient.lmstat import reader as lmstat
-from palclient.models import Endpoint, FeatureUsage, Holder, Reservation, Role, SeatHolder
+from palclient.models import Endpoint, Holder, Role
+from palclient.usage import FeatureUsage, Reservation, SeatHolder
 
 TRIAD_REPORT = """\
 lmutil - some copyright
