@@ -27,6 +27,7 @@ from palclient.core.status_request import StatusReply, StatusRequest
 from palclient.core.usage_report import UsageReply, UsageRequest
 from palclient.models import Grant, Holder, Role
 from palserver.model import problems
+from palserver.model.requests import Renew, Return
 from palserver.model.roles import Role as ServerRole
 from palserver.wire import codec as server_wire
 from tests.support.openapi import (
@@ -621,7 +622,7 @@ def test_spec_and_server_agree_on_valid_id_lists(
     assert (not schema_errors("/components/schemas/Ids", {"ids": ids})) == is_allowed
     if is_allowed:
         request = decode_on_server({"ids": ids}, target, "POST").request
-        assert isinstance(request, server_events.Renew | server_events.Return)
+        assert isinstance(request, Renew | Return)
         assert list(request.ids) == ids
     else:
         with pytest.raises(server_wire.Refused):
