@@ -13,8 +13,9 @@ import secrets
 import sqlite3
 import sys
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from datetime import UTC, date, datetime, timedelta
+from pathlib import Path
 from typing import Any
 
 import uvicorn
@@ -83,6 +84,10 @@ class Shop:
     def __init__(self, database: str, publisher: PublisherKey) -> None:
         self._database = database
         self._publisher = publisher
+        # The database holds every license key, so only its owner may read it.
+        Path(database).touch(0o600)
+        with suppress(PermissionError):  # It belongs to another account.
+            Path(database).chmod(0o600)
         with self._transaction() as db:
             for statement in SCHEMA.split(";"):
                 db.execute(statement)

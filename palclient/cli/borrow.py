@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from palclient.cli.arguments import add_server_arguments, duration, seconds
+from palclient.cli.arguments import add_server_arguments, duration, forbid_conflicts, seconds
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_json, print_message, print_result, print_table
 from palclient.errors import CheckoutDenied, CheckoutTimeout, NoQuorum, ProtocolError
@@ -17,6 +17,8 @@ from palclient.usage import BorrowedSeat, FeatureUsage
 
 if TYPE_CHECKING:
     from palclient.client.client import Client
+
+_ONE_FEATURE_ADVICE = "Run the command once for each feature."
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -55,6 +57,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--json", action="store_true", help="print JSON")
     add_server_arguments(parser)
+    forbid_conflicts(parser, _ONE_FEATURE_ADVICE, "--return")
     parser.set_defaults(run=run, parser=parser)
 
 
@@ -70,7 +73,7 @@ def run(options: argparse.Namespace) -> int:
     if not options.list and not feature:
         options.parser.error("specify a feature")
     if not is_borrowing:
-        _warn_about_ignored_arguments(options, feature)
+        _reject_unused_arguments(options, feature)
     with Client(
         options.servers,
         ini=options.ini,
@@ -81,7 +84,7 @@ def run(options: argparse.Namespace) -> int:
         if is_borrowing:
             _report_unusable(client.borrowed())
         if options.list:
-            seats = client.borrowed()
+            seats = tuple(seat for seat in client.borrowed() if feature in (None, seat.feature))
         elif is_returning:
             seats = client.return_borrowed(feature)
             _report_unusable(client.borrowed())
@@ -91,7 +94,7 @@ def run(options: argparse.Namespace) -> int:
     if options.json:
         print_json({"seats": [_as_json(seat) for seat in seats]})
     elif options.list:
-        _print_seats(seats)
+        _print_seats(seats, feature)
     elif is_returning:
         print_result(escape_unprintable(f"Returned: {feature}"))
     else:
@@ -101,22 +104,16 @@ def run(options: argparse.Namespace) -> int:
     return ExitCode.OK if is_usable else ExitCode.FAILED
 
 
-def _warn_about_ignored_arguments(options: argparse.Namespace, feature: str | None) -> None:
-    """Warn about arguments that look as if they select the seats to list or return."""
-    ignored = [flag for flag in ("--count", "--version") if flag in options.argument_names]
-    if options.list:
-        for argument in filter(None, [feature, *ignored]):
-            _print_warning(f"{argument} is ignored, because --list shows all borrowed seats.")
-        return
-    for flag in ignored:
-        _print_warning(
-            f"{flag} is ignored, because --return returns all borrowed seats of {feature}."
-        )
-    if options.feature and options.feature != feature:
-        _print_warning(
-            f"{options.feature} is ignored, because --return takes one feature. To return it too,"
-            f" run palclient borrow --return {options.feature}."
-        )
+def _reject_unused_arguments(options: argparse.Namespace, feature: str | None) -> None:
+    """Exit if an argument looks as if it selects the seats to list or return, but cannot."""
+    action = "--list shows" if options.list else "--return returns"
+    for flag in ("--count", "--version"):
+        if flag in options.argument_names:
+            options.parser.error(
+                f"{action} all borrowed seats of a feature. Omit {flag}, which is only for --for."
+            )
+    if options.feature not in (None, feature):
+        options.parser.error(f"--return takes one feature. {_ONE_FEATURE_ADVICE}")
 
 
 def _borrow(client: Client, feature: str, options: argparse.Namespace) -> BorrowedSeat:
@@ -199,10 +196,11 @@ def _report_unusable(seats: tuple[BorrowedSeat, ...]) -> None:
             )
 
 
-def _print_seats(seats: tuple[BorrowedSeat, ...]) -> None:
+def _print_seats(seats: tuple[BorrowedSeat, ...], feature: str | None) -> None:
     """Print a table of the borrowed seats."""
     if not seats:
-        print_message("You have no borrowed seats on this computer.")
+        kind = f"{escape_unprintable(feature)} seats" if feature else "seats"
+        print_message(f"You have no borrowed {kind} on this computer.")
         return
     print_table(
         [

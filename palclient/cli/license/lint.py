@@ -20,7 +20,7 @@ from palclient.licenses.file.checks import check_server_keys, check_servername
 from palclient.licenses.file.joining import OTHER_SERVERS, join_licenses
 from palclient.licenses.file.lexer import split_lines
 from palclient.licenses.file.model import LicenseFile
-from palclient.licenses.file.signing import read_key
+from palclient.licenses.file.signing import read_key, require_cryptography
 from palclient.licenses.options.reader import (
     OptionsFile,
     is_options_text,
@@ -40,7 +40,6 @@ from palclient.licenses.validation import (
     validate_files,
     validate_options,
 )
-from palclient.logs import print_input_warning
 from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token, format_diagnostic
 
 
@@ -189,10 +188,9 @@ def _check_licenses(
     today = _get_check_date(options)
     publisher = read_key(options.key).public if options.key else options.publisher_key
     if options.publisher_key not in (None, publisher):
-        print_input_warning(
-            "warning: --publisher-key is ignored, because --key names a different key. To check"
-            " the signatures against --publisher-key, omit --key."
-        )
+        options.parser.error("--key and --publisher-key name different keys; omit one of them")
+    if publisher is not None:
+        require_cryptography()
     main = find_main_license(options.file, licenses)
     result = validate_files(licenses, options_file, today=today, publisher=publisher, main=main)
     has_server_conflict = any(error.problem.advice == OTHER_SERVERS for error in result.errors)

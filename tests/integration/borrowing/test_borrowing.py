@@ -526,15 +526,15 @@ def test_borrowed_seat_is_usable_while_reader_keeps_file_open() -> None:
 
 @pytest.mark.usefixtures("borrowed_seat_file")
 @pytest.mark.parametrize("error_number", [errno.ENOSPC, errno.EDQUOT, errno.EFBIG])
-def test_borrowed_seat_is_usable_on_full_disk(error_number: int) -> None:
+def test_borrowed_seat_is_usable_on_full_disk(triad: FakeTriad, error_number: int) -> None:
     """A seat is already borrowed. Locking and the detection of clock rollback must still work."""
     with Client(UNREACHABLE_SERVER) as offline_client, limit_file_size(0, error_number):
         with offline_client.checkout("X", timeout=0) as lease:
             assert lease.is_borrowed
             with pytest.raises(NoServerReachable, match="another application is using it"):
                 offline_client.checkout("X", timeout=0)
-        with pytest.raises(ConfigError, match="could not save"):
-            offline_client.return_borrowed("X", timeout=0)
+        with Client(triad.servername) as client, pytest.raises(ConfigError, match="could not save"):
+            client.return_borrowed("X")
         earlier_s = datetime.now(UTC).timestamp() - 9 * DAY_S
         with (
             patch("palclient.client.wall_clock.read_clock", lambda: earlier_s),

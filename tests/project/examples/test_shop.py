@@ -20,6 +20,7 @@ from palclient import ActivationRefused, ConfigError, checkout, computer_id, ins
 from palclient.licenses.file.reader import read_license_file
 from tests.support.fixtures.example_shop import serve_shop
 from tests.support.processes.children import WAIT_TIMEOUT_S
+from tests.support.systems import needs_posix
 
 COMPUTER_A, COMPUTER_B, COMPUTER_C = (f"{number:012X}" for number in (0xA1, 0xB2, 0xC3))
 
@@ -442,3 +443,13 @@ def test_activation_client_trusts_system_certificate_store(shop, monkeypatch, ha
             lambda context: context.load_verify_locations(cadata=ca_pem),
         )
         assert COMPUTER_A in activation.activate(key, COMPUTER_A, activation_url)
+
+
+@needs_posix("file modes")
+@pytest.mark.usefixtures("shop")
+def test_only_owner_can_read_new_or_existing_database(local_license, tmp_path):
+    database = tmp_path / "shop.db"
+    assert database.stat().st_mode & 0o777 == 0o600
+    database.chmod(0o644)
+    example.Shop(str(database), local_license.key)
+    assert database.stat().st_mode & 0o777 == 0o600

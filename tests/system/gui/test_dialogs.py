@@ -12,6 +12,7 @@ import pytest
 
 from palclient import checkout
 from palclient.dialog.views.icons import draw_box
+from tests.support.fixtures.user_settings import write_ini_file
 from tests.support.processes.children import PythonProcess, wait_until
 from tests.support.processes.servers import new_checkout_id
 from tests.support.processes.virtual_screen import require_gui
@@ -72,6 +73,23 @@ def test_first_start_prompts_for_server_and_second_shows_no_dialog(
     assert dialog.wait_for_acquired_feature() == "F"
     # The application printed only its result, and no snapshot of a dialog.
     assert len(dialog.child.stdout_lines) == 1
+
+
+@every_toolkit
+def test_entered_server_gets_no_site_key_so_dialog_asks(start_application, server, tmp_path):
+    key = "the-key-of-the-site-0123"
+    (tmp_path / "keys").write_text(key)
+    server.start("--access-keys", tmp_path / "keys")
+    site_settings = f"[License]\nSERVERNAME=a;b;c\nLICENSE_ACCESS_KEY={key}\n"
+    write_ini_file(tmp_path / "CONFIG_DIRS", site_settings.encode())
+    dialog = start_application()
+    dialog.wait_for_text("not semicolons")
+    dialog.submit_text(server.servername)
+
+    dialog.wait_for_text("requires an access key")
+    dialog.submit_text(key)
+    assert dialog.wait_for_acquired_feature() == "F"
+    assert_clean_exit(dialog)
 
 
 @every_toolkit

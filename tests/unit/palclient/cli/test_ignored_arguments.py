@@ -1,11 +1,12 @@
-"""``borrow`` and ``exec`` warn about arguments that do not do what they appear to."""
+"""``borrow`` and ``exec`` reject arguments that would not do what they appear to."""
 
 import json
+from datetime import UTC, datetime
 from unittest.mock import MagicMock
 
 import pytest
 
-from palclient import ConfigError, cli
+from palclient import BorrowedSeat, ConfigError, cli
 
 
 @pytest.fixture
@@ -15,41 +16,45 @@ def client_class(monkeypatch):
     return mock
 
 
-@pytest.mark.usefixtures("client_class")
 @pytest.mark.parametrize(
-    "arguments, ignored",
+    "arguments, advice",
     [
-        ("--return CAD --count 1", ["--count"]),
-        ("CAD --return --ver=2 --count 3", ["--count", "--version"]),
-        ("--return CAD CAM", ["CAM"]),
-        ("--return CAD --return CAM", ["--return"]),
-        ("--list CAD --version 2", ["CAD", "--version"]),
-        ("--return CAD CAD", []),
-        ("CAD --return --timeout 3", []),
-        ("--list", []),
+        ("borrow --return CAD --count 1", "Omit --count"),
+        ("borrow CAD --return --ver=2", "Omit --version"),
+        ("borrow --list --version 2", "Omit --version"),
+        ("borrow --return CAD CAM", "once for each feature"),
+        ("borrow --return CAD --return CAM", "once for each feature"),
+        ("exec F solve --timeout 600", "palclient exec F -- solve"),
+        ("exec --wait 1 F solve in.dat --cou=1 --ttl 9", "would not receive --count, --ttl."),
     ],
 )
-def test_borrow_names_ignored_arguments(arguments, ignored, capsys):
-    assert cli.main(["borrow", "--json", *arguments.split()]) == 0
-    out, err = capsys.readouterr()
-    assert json.loads(out) == {"seats": []}
-    assert [line.split()[1] for line in err.splitlines()] == ignored
+def test_misleading_arguments_are_rejected(arguments, advice, client_class, capsys):
+    with pytest.raises(SystemExit, match="2"):
+        cli.main(arguments.split())
+    assert advice in capsys.readouterr().err
+    client_class.assert_not_called()
 
 
 @pytest.mark.parametrize(
-    "arguments, warning",
+    "arguments",
     [
-        ("F solve --timeout 600", "warning: palclient uses --timeout"),
-        ("--wait 1 F solve in.dat --cou=1 --ttl 9", "warning: palclient uses --count, --ttl"),
-        ("F --timeout 600 solve in.dat", ""),
-        ("--app solve --count 2 solve solve", ""),
-        ("F --wait 1 -- solve --wait 2 --wait 3", ""),
+        "borrow --return CAD CAD",
+        "borrow CAD --return --timeout 3",
+        "exec F --timeout 600 solve in.dat",
+        "exec --app solve --count 2 solve solve",
+        "exec F --wait 1 -- solve --wait 2 --wait 3",
     ],
 )
-def test_exec_warns_before_checkout_about_flags_after_program(
-    arguments, warning, client_class, capsys
-):
+def test_unambiguous_arguments_are_accepted(arguments, client_class, capsys):
     client_class.side_effect = ConfigError("No servers.")
-    cli.main(["exec", *arguments.split()])
-    messages = capsys.readouterr().err.removesuffix("No servers.\n")
-    assert messages.partition(" instead of")[0] == warning
+    cli.main(arguments.split())
+    assert capsys.readouterr().err == "No servers.\n"
+
+
+def test_list_shows_only_given_feature(client_class, capsys):
+    client_class.return_value.__enter__.return_value.borrowed.return_value = [
+        BorrowedSeat(feature=feature, version="1", count=1, until=datetime.now(UTC), path="seat")
+        for feature in ("CAD", "CAM")
+    ]
+    assert cli.main(["borrow", "--list", "CAM", "--json"]) == 0
+    assert [seat["feature"] for seat in json.loads(capsys.readouterr().out)["seats"]] == ["CAM"]

@@ -52,6 +52,9 @@ def test_missing_cryptography_gives_install_hint(license_dat: Path) -> None:
     assert process.stderr.startswith("Signatures were not checked.")
     assert process.stderr.endswith("is not installed. Run: pip install cryptography\n")
     assert run_without_cryptography("lint", str(license_dat), "--key", "key.pem").returncode == 2
+    process = run_without_cryptography("lint", str(license_dat), "--publisher-key", "ab" * 32)
+    assert process.returncode == 2
+    assert "pip install cryptography" in process.stderr
 
 
 def test_outdated_cryptography_verifies_but_does_not_sign(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -263,12 +263,11 @@ def test_lint_warns_about_license_file_with_txt_suffix(
 
 
 @pytest.mark.usefixtures("license_dat")
-def test_lint_warns_if_key_overrides_different_publisher_key(capsys):
+def test_lint_rejects_key_that_differs_from_publisher_key(capsys):
     command = "lint license.dat --json --on 2030-01-01 --key key.pem --publisher-key".split()
-    exit_code, out, err = run_license(capsys, *command, new_key().public.hex())
-    assert exit_code == 0
-    assert json.loads(out)["errors"] == 0
-    assert "--publisher-key is ignored" in err
+    with pytest.raises(SystemExit, match="2"):
+        run_license(capsys, *command, new_key().public.hex())
+    assert "different keys" in capsys.readouterr().err
     assert run_license(capsys, *command, read_key("key.pem").public.hex())[2] == ""
 
 
