@@ -13,7 +13,7 @@ from pathlib import Path
 
 from palclient.errors import ConfigError
 from palclient.licenses.file.model import LicenseFile
-from palclient.licenses.options.names import GROUP_TYPES
+from palclient.licenses.options.name_forms import GROUP_TYPES
 from palclient.licenses.options.reader import LOST_LINE_ENDS, OptionsFile, read_options_file
 from palclient.licenses.options.void_rules import VoidRule
 from palclient.licenses.site_files import (
