@@ -1,0 +1,349 @@
+"""A checkout with a list of editions gets the best one that its user has."""
+
+import asyncio
+from math import inf
+
+import pytest
+
+import palclient
+from palclient import (
+    AsyncClient,
+    CheckoutDenied,
+    Client,
+    ConfigError,
+    SeatsTaken,
+    TriadUnavailable,
+    Waiting,
+)
+from palclient.issuing import Feature, issue_on
+from palserver.model.requests import Usage
+from tests.simulation.client.helpers import replace_license, source_of
+from tests.support.simulated.clients import (
+    SimulatedComputer,
+    SimulatedHttpRequest,
+    SimulatedProcess,
+)
+
+pytestmark = pytest.mark.usefixtures("isolated_default_clients")
+EDITIONS = ["PRO", "STD"]
+
+
+class EditionSite:
+    """An application that is sold in editions, and a server with one seat of each."""
+
+    def __init__(self, scenario):
+        self.scenario = scenario
+        self.simulation = scenario.simulation
+        self.server = scenario.old_server
+        self.options = dict(scenario.admin.client_options)
+        self.serve("PRO", "STD")
+
+    def serve(self, *names, options=""):
+        """Restart the server with one seat of each of these features."""
+        self.server.options.write_text(options)
+        features = [Feature(name, seats=1, borrow_hours=9) for name in names]
+        replace_license(self.scenario, self.server, *features)
+
+    def install(self, argument, *features, hostid=None):
+        """Add a node-locked license or trial to the file that ``argument`` names."""
+        self.options[argument] = path = self.scenario.directory / f"{argument}.lic"
+        key = self.simulation.publisher_key
+        with path.open("a") as file:
+            file.write(issue_on(None, key, vendor="acme", features=features, hostid=hostid))
+
+    def checkout(self, features=EDITIONS, **arguments):
+        """Check out with a new client."""
+        return self.simulation.track_lease(Client(**self.options).checkout(features, **arguments))
+
+    def take_seat(self, feature):
+        """Check out a seat on another computer."""
+        own_process = self.simulation.current_process
+        computer = SimulatedComputer("other", self.scenario.directory / "other")
+        self.simulation.current_process = SimulatedProcess(computer)
+        lease = self.checkout(feature)
+        self.simulation.current_process = own_process
+        return lease
+
+    def release_later(self, seconds, lease):
+        """Check a lease in while the test is blocked in a checkout."""
+        self.scenario.call_later(seconds, lambda: lease.checkin(wait=False))
+
+    def go_offline(self):
+        """Lose all responses from now on."""
+        computer = self.simulation.current_process.computer
+        computer.network_fault, computer.network_fault_until = "drop-responses", inf
+
+    def usage(self):
+        """Return each feature's seats in use and queue length."""
+        self.server.request(Usage())
+        pools = self.server.last_response["features"]
+        return {pool["feature"]: (pool["in_use"], pool["queued"]) for pool in pools}
+
+    def denied_features(self):
+        """Return the feature of each denial in the debug log."""
+        self.server.call(self.server.node.flush_repeated_denials)
+        lines = self.server.read_debug_log().splitlines()
+        return [line.split('"')[1] for line in lines if "DENIED" in line]
+
+
+@pytest.fixture(params=["signed", "unsigned"])
+def any_site(request, site):
+    """With publisher keys, a missing edition is a failed verification rather than a denial."""
+    if request.param == "unsigned":
+        del site.options["publisher_keys"]
+    return site
+
+
+@pytest.fixture
+def site(scenario):
+    return EditionSite(scenario)
+
+
+# --- Arguments ---
+
+
+@pytest.mark.parametrize("features", [[], (), {"PRO", "STD"}, ["PRO", ""], ["PRO", ["STD"]], None])
+def test_invalid_list_is_config_error(site, features):
+    with pytest.raises(ConfigError, match="feature must"):
+        site.checkout(features)
+
+
+@pytest.mark.parametrize("features", [EDITIONS, ["PRO"], ("PRO", "STD")])
+def test_seat_and_borrow_reject_list(site, features):
+    with pytest.raises(ConfigError, match="seat takes a single feature"):
+        palclient.seat(features, **site.options)
+    with pytest.raises(ConfigError, match="borrow takes a single feature"):
+        Client(**site.options).borrow(features, for_s=60)
+    with pytest.raises(ConfigError, match="borrow takes a single feature"):
+        asyncio.run(AsyncClient(**site.options).borrow(features, for_s=60))
+
+
+# --- Order, errors and reports ---
+
+
+@pytest.mark.parametrize(
+    "served, options, expected",
+    [
+        (EDITIONS, "", "PRO"),
+        (["STD"], "", "STD"),
+        (EDITIONS, "INCLUDE PRO USER somebody-else\n", "STD"),
+    ],
+)
+def test_best_permitted_edition_is_granted_without_denial(any_site, served, options, expected):
+    any_site.serve(*served, options=options)
+    lease = any_site.checkout()
+    assert lease.feature == expected
+    assert any_site.scenario.stays_valid_over_time(lease)
+    assert any_site.denied_features() == []
+
+
+def test_lease_keeps_its_edition_when_better_one_becomes_free(site):
+    pro = site.take_seat("PRO")
+    lease = site.checkout()
+    pro.checkin()
+    lease.refresh()
+    assert lease.feature == "STD"
+    assert site.usage() == {"PRO": (0, 0), "STD": (1, 0)}
+
+
+@pytest.mark.parametrize(
+    "served, taken, options, expected",
+    [
+        (EDITIONS, EDITIONS, "", ("PRO", "seats-taken")),
+        (["PRO"], ["PRO"], "", ("PRO", "seats-taken")),
+        (EDITIONS, ["STD"], "INCLUDE PRO USER somebody-else\n", ("STD", "seats-taken")),
+        (["STD"], [], "INCLUDE STD USER somebody-else\n", ("STD", "not-included")),
+        (["OTHER"], [], "", ("PRO", "feature-unknown")),
+    ],
+)
+def test_error_and_single_denial_name_most_useful_edition(
+    any_site, served, taken, options, expected
+):
+    any_site.serve(*served, options=options)
+    for feature in taken:
+        any_site.take_seat(feature)
+    with pytest.raises(CheckoutDenied) as caught:
+        any_site.checkout()
+    assert (caught.value.feature, caught.value.reason) == expected
+    assert any_site.denied_features() == [expected[0]]
+
+
+def test_seat_freed_before_denial_is_logged_is_used(site):
+    pro = site.take_seat("PRO")
+    site.take_seat("STD")
+    # This happens after the first request has been denied.
+    site.scenario.call_later(0.003, lambda: site.server.checkin(pro.grant.id))
+    assert site.checkout().feature == "PRO"
+    assert site.denied_features() == []
+
+
+def test_wrong_access_key_is_logged_once(site):
+    site.scenario.admin.secure_server(has_tls=False)
+    site.options["access_key"] = "k" * 32
+    with pytest.raises(CheckoutDenied) as caught:
+        site.checkout()
+    assert caught.value.reason == "unauthorized"
+    assert site.denied_features() == ["PRO"]
+
+
+def test_node_locked_edition_beats_better_seat(site):
+    site.install("license_file", Feature("STD"), hostid=palclient.computer_id())
+    lease = site.checkout()
+    assert (lease.feature, source_of(lease)) == ("STD", "node-locked")
+
+
+@pytest.mark.parametrize("argument", ["trial_file", "license_file"])
+def test_trial_applies_only_without_licensed_edition_or_server(site, argument):
+    site.install(argument, Feature("PRO", trial_days=30))
+    site.serve("STD")
+    assert site.checkout().feature == "STD"
+    with pytest.raises(SeatsTaken):
+        site.checkout()
+
+    site.serve("OTHER")
+    assert source_of(site.checkout()) == "trial"
+    site.go_offline()
+    lease = site.checkout()
+    assert (lease.feature, source_of(lease)) == ("PRO", "trial")
+
+
+def test_missing_license_file_is_not_called_trial_file(site):
+    site.options["license_file"] = site.scenario.directory / "missing.lic"
+    site.serve("OTHER")
+    with pytest.raises(CheckoutDenied, match=r"the license file .*missing\.lic cannot be used"):
+        site.checkout()
+
+
+def test_error_names_rejected_license_of_lesser_edition(site):
+    site.install("license_file", Feature("STD", version="1.0"), hostid=palclient.computer_id())
+    site.serve("OTHER")
+    with pytest.raises(CheckoutDenied) as caught:
+        site.checkout(version="2.0")
+    refusal = caught.value.local_license
+    assert (refusal.feature, refusal.cause) == ("STD", "version")
+
+
+# --- Deadline and borrowed seats ---
+
+
+def test_silent_server_costs_one_timeout_and_no_other_edition_is_requested(site):
+    site.go_offline()
+    started_at = site.simulation.now
+    with pytest.raises(TriadUnavailable):
+        site.checkout()
+    assert site.simulation.now - started_at < 10.5
+    assert site.usage()["STD"] == (0, 0)
+
+
+@pytest.mark.parametrize("offline, limit_s", [("prefer", 0.01), ("auto", 10.5)])
+def test_borrowed_lesser_edition_starts_offline_without_extra_wait(site, offline, limit_s):
+    Client(**site.options).borrow("STD", for_s=3600)
+    site.go_offline()
+    started_at = site.simulation.now
+    lease = site.checkout(offline=offline)
+    assert (lease.feature, source_of(lease)) == ("STD", "borrowed")
+    assert site.simulation.now - started_at < limit_s
+
+
+def test_fallback_to_borrowed_edition_logs_no_denial(site):
+    Client(**site.options).borrow("STD", for_s=3600)
+    site.take_seat("PRO")
+    assert source_of(site.checkout(wait=None)) == "borrowed"
+    assert site.denied_features() == []
+
+
+# --- Waiting ---
+
+
+@pytest.mark.parametrize("freed", EDITIONS)
+def test_wait_takes_edition_that_becomes_free(any_site, freed):
+    leases = {feature: any_site.take_seat(feature) for feature in EDITIONS}
+    any_site.release_later(40, leases[freed])
+    started_at = any_site.simulation.now
+    lease = any_site.checkout(wait=None)
+    assert lease.feature == freed
+    assert any_site.simulation.now - started_at < 46
+    assert any_site.usage() == {"PRO": (1, 0), "STD": (1, 0)}
+    assert any_site.denied_features() == []
+    assert {event.lease_id for event in any_site.scenario.events_of(Waiting)} == {lease.id}
+    assert any_site.scenario.stays_valid_over_time(lease)
+
+
+def test_wait_queues_for_best_full_edition_until_it_times_out(site):
+    site.serve("STD", "LITE")
+    site.take_seat("STD")
+    site.take_seat("LITE")
+    started_at = site.simulation.now
+    with pytest.raises(SeatsTaken, match=r"STD: all seats are taken\. Timed out waiting"):
+        site.checkout(["PRO", "STD", "LITE"], wait=30)
+    assert site.simulation.now - started_at == pytest.approx(30, abs=0.5)
+    site.simulation.advance(1)
+    assert site.usage() == {"STD": (1, 0), "LITE": (1, 0)}
+    assert site.server.read_debug_log().count("QUEUED") == 2  # One entry, and its removal.
+
+
+def test_wait_continues_with_next_edition_if_best_is_withdrawn(site):
+    site.take_seat("PRO")
+    std = site.take_seat("STD")
+    site.scenario.call_later(10, lambda: site.serve("STD"))
+    site.release_later(30, std)
+    assert site.checkout(wait=60).feature == "STD"
+
+
+@pytest.fixture
+def lost_grants(site, monkeypatch):
+    """Lose each response that grants Standard from now on, and collect their times."""
+    respond = SimulatedHttpRequest.respond
+    times = []
+
+    def respond_or_drop(exchange, at, reply):
+        is_grant = exchange.pending.request.method == "PUT" and reply.status in (200, 201)
+        if is_grant and b'"STD"' in reply.body:
+            times.append(at)
+        else:
+            respond(exchange, at, reply)
+
+    site.pro = site.take_seat("PRO")
+    site.release_later(0.5, site.take_seat("STD"))
+    monkeypatch.setattr(SimulatedHttpRequest, "respond", respond_or_drop)
+    return times
+
+
+def test_interrupted_wait_releases_other_edition_whose_grant_was_lost(site, lost_grants):
+    site.simulation.next_interruption = (site.simulation.now + 2, KeyboardInterrupt)
+    with pytest.raises(KeyboardInterrupt):
+        site.checkout(wait=None)
+    site.simulation.advance(1)
+    assert lost_grants
+    assert site.usage() == {"PRO": (1, 0), "STD": (0, 0)}
+
+
+def test_wait_returns_with_one_seat_after_lost_grant(site, lost_grants):
+    site.release_later(2, site.pro)
+    assert site.checkout(wait=None).feature == "PRO"
+    assert lost_grants
+    assert site.usage() == {"PRO": (1, 0), "STD": (0, 0)}
+
+
+# --- Redirects ---
+
+
+@pytest.mark.parametrize("old_server", ["stopped", "full", "unlicensed"])
+@pytest.mark.parametrize("wait", [0, 60])
+def test_running_client_follows_redirect_to_lesser_edition(site, old_server, wait):
+    client = Client(**site.options)
+    client.checkout(EDITIONS).checkin()
+    if old_server == "full":
+        site.take_seat("PRO")
+        site.take_seat("STD")
+    elif old_server == "unlicensed":
+        site.serve("OTHER")
+    site.server.is_down = old_server == "stopped"
+    new_server = site.scenario.admin.redirect_to_new_server({"seats": 1})
+    replace_license(site.scenario, new_server, Feature("STD", seats=1))
+
+    lease = site.simulation.track_lease(client.checkout(EDITIONS, wait=wait))
+    assert lease.feature == "STD"
+    assert site.scenario.admin.checkouts_by_pid(new_server).total() == 1
+    assert site.scenario.stays_valid_over_time(lease)
+    assert site.denied_features() == []
