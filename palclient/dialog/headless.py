@@ -16,10 +16,11 @@ def acquire_without_window(startup: InitialCheckout) -> Lease | None:
     try:
         lease = _check_out_or_queue(startup)
     except PalError as error:
-        message = f"acquire() got no license for {startup.request.feature}: {error}"
+        message = f"acquire() got no license for {startup.request.label}: {error}"
         if not logs.write("error", "%s", message):  # False if there is no log handler.
             logs.warn_visibly(("acquire-failed", error.message), "%s", message)
         return None
+    startup.request.granted = lease.feature
     if startup.may_remind and lease.is_local:
         _log_reminder_if_due(startup, lease)
     return lease

@@ -37,7 +37,7 @@ def format_support_details(
         "Program": f"{holder.app}, with palclient {__version__} on {sys.platform}",
         "User": f"{holder.user} on {holder.host}",
         "Computer ID": machine_info.computer_id,
-        "Feature": f"{request.feature}, version {request.arguments['version']}",
+        "Feature": f"{request.label}, version {request.arguments['version']}",
         "License": _describe_lease(lease) if lease else "",
         "License file": request.license_file,
         "Renewal": _describe_renewal(stored_key) if stored_key else "",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import warnings
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import date
 from functools import partial
@@ -21,7 +21,7 @@ from palclient.client.sources.local.license import (
     read_today,
 )
 from palclient.directories import find_state_directory
-from palclient.errors import ConfigError, LicenseFileError, explain
+from palclient.errors import ConfigError, LicenseFileError, LocalLicenseRefused, explain
 from palclient.file_in_use import retry_while_locked
 from palclient.licenses.file.feature_lines import FeatureLine
 from palclient.licenses.file.model import LicenseFile
@@ -79,6 +79,25 @@ def install_license(
     _, new_license = install_into_file(content, target, keys)
     if damage := explain_damage(new_license):
         warnings.warn(damage, RuntimeWarning, stacklevel=2)
+
+
+def choose_edition(
+    source: bytes | Path, editions: Sequence[str], version: str, keys: tuple[bytes, ...]
+) -> str:
+    """Return the best edition that a license provides, or else the one that explains why not."""
+    if len(editions) == 1:
+        return editions[0]
+    content_or_path = source if isinstance(source, bytes) else str(source)
+    refused = []
+    for edition in editions:
+        try:
+            check_installable(content_or_path, edition, version, keys)
+        except LocalLicenseRefused as refusal:
+            if refusal.cause != "no-line":
+                refused.append(edition)
+        else:
+            return edition
+    return (refused or editions)[0]
 
 
 def install_into_file(
