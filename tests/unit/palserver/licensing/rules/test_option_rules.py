@@ -193,6 +193,14 @@ def test_reserved_seats_are_denied_to_other_users() -> None:
     assert client.checkout("5", holder="bob") == SEATS_TAKEN
 
 
+def test_fake_triad_matches_names_and_applies_nolog() -> None:
+    client = TriadCheckoutClient("EXCLUDE risk USER Ann,cy", "NOLOG OUT")
+    assert client.checkout("1", holder="ann") == EXCLUDED
+    assert client.checkout("2", holder="bob") == 201
+    kinds = {line.partition(":")[0] for _, _, line in client.triad.debug_lines}
+    assert kinds & {"OUT", "DENIED"} == {"DENIED"}
+
+
 def test_max_rule_limits_concurrent_seats_of_user() -> None:
     client = TriadCheckoutClient("MAX 1 RISK USER ann")
     assert client.checkout("1", holder="ann") == 201

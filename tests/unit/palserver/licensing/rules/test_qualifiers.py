@@ -4,7 +4,10 @@ import random
 
 import pytest
 
+from palclient import read_options_file
+from palserver.licensing.checks.contention import select_contested
 from palserver.licensing.rules.borrowing import borrow_limit_s
+from palserver.licensing.rules.option_rules import build_option_rules
 from palserver.licensing.tracking.sharing import get_feature
 from palserver.model.license_lines import all_spans, lines_for_seats
 from palserver.model.requests import Checkout
@@ -71,6 +74,33 @@ def test_holder_is_relocated_only_to_permitted_line():
     master = make_pool(*terms, options=options)
     assert master.checkout("1", "bob") == 201
     assert master.checkout("2", "cy") == 201
+
+
+def test_chain_of_relocations_frees_permitted_line():
+    terms = [f"1.0 permanent 1 SN={number}" for number in (1, 2, 3)]
+    options = "INCLUDE A:SN=1 USER ann,bob\nINCLUDE A:SN=2 USER bob,cy\nINCLUDE A:SN=3 USER cy"
+    master = make_pool(*terms, options=options)
+    for user in ("bob", "cy", "ann"):
+        assert master.checkout(user, user) == 201
+
+
+def test_borrow_does_not_move_group_to_line_that_denies_member():
+    terms = "1.0 permanent 1 DUP_GROUP=UH", "1.0 permanent 1 DUP_GROUP=UH BORROW SN=2"
+    master = make_pool(*terms, options="EXCLUDE A:SN=2 DISPLAY remote")
+    assert master.checkout("1", "ann@pc@remote") == 201
+    assert master.checkout("2", "ann@pc") == 201
+    assert master.checkout("3", "ann@pc", for_s=60, replaces="2") == 201
+    assert master.seats_in_use() == {"A": 2}
+
+
+def test_dry_run_replays_holders_that_compete_for_one_line():
+    master = make_pool(*TWO_VERSIONS)
+    requests = [
+        Checkout(id=user, feature="A", version="1", count=1, holder={"user": user})
+        for user in ("bob", "ann")
+    ]
+    rules = build_option_rules(read_options_file(ONLY_BOB.encode()), master.config.lines)
+    assert select_contested(requests, master.config, rules) == requests
 
 
 def test_included_client_prefers_its_own_line():
