@@ -113,7 +113,11 @@ def make_interruption():
     if not hasattr(redirect, "RedirectInterrupted"):
         return {}
     Path("a.ini").write_text("[License]\nSERVERNAME=1@old\n")
-    plan = redirect.plan_redirect(["a.ini", "missing.ini"], to="1@new")
+    # These two cause warnings, and an outcome for another application's file.
+    Path("b.ini").write_text("[Sales]\nSERVERNAME=1@old\nSERVERNAME=1@other\n")
+    Path("odbc").mkdir(exist_ok=True)
+    Path("odbc/odbc.ini").write_text("[Sales]\nServername=db1\n")
+    plan = redirect.plan_redirect(["a.ini", "b.ini", "odbc", "missing.ini"], to="1@new")
     return {
         "RedirectInterrupted": redirect.RedirectInterrupted(plan.apply(journal="journal.jsonl"))
     }
@@ -128,7 +132,11 @@ def to_json(value):
     if isinstance(value, tuple):
         return [to_json(item) for item in value]
     if hasattr(value, "outcomes"):  # A redirect report, with one outcome per file.
-        return [[row.path, row.status.value, row.reason] for row in value.outcomes]
+        repr(value)  # Fails if this version has a field that the pickle did not set.
+        return [
+            [row.path, row.status.value, row.reason, [warning.message for warning in row.warnings]]
+            for row in value.outcomes
+        ]
     return repr(value) if isinstance(value, Probe) else value
 
 
