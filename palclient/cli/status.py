@@ -194,7 +194,7 @@ def _query_servers(client: Client, options: argparse.Namespace) -> StatusReport:
 
 def _read_saved_report(options: argparse.Namespace) -> StatusReport:
     """Build a report from the saved lmstat output given by ``--from`` (a file, or - for stdin)."""
-    from palclient.text.source import STDIN_NAME, read_chunks
+    from palclient.text.source import STDIN_NAME, read_stream
 
     if options.servers or options.ini or options.app or options.ini_name or options.watch:
         options.parser.error(
@@ -204,7 +204,7 @@ def _read_saved_report(options: argparse.Namespace) -> StatusReport:
     source = options.report
     if name == "-":
         name = STDIN_NAME
-        source = b"".join(read_chunks(None, "output of lmstat", SIZE_LIMIT_BYTES))
+        source = read_stream(None, "output of lmstat", SIZE_LIMIT_BYTES)
     saved = read_lmstat(source)
     for line_number, message in saved.warnings:
         print_message(f"warning: {name}, line {line_number}: {message}")

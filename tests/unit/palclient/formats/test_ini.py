@@ -233,6 +233,8 @@ def test_invalid_value_error_has_line_and_column() -> None:
         ("[s]\nSERVERNAME=a\n".encode("utf-16-le"), "UTF-16 without a byte order mark"),
         ("[s]\nSERVERNAME=a\n".encode("utf-16-be"), "UTF-16 without a byte order mark"),
         ("[s]\nSERVERNAME=a\n".encode("utf-32"), "UTF-32"),
+        ("[s]\nSERVERNAME=a\n".encode("utf-32-be"), "UTF-32"),
+        (bytes(8) + b"[s]\nSERVERNAME=a\n", "line 1: found a NUL byte"),
         (b"x" * (SIZE_LIMIT_BYTES + 1), "1 MiB"),
     ],
 )
