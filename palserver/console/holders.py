@@ -18,6 +18,7 @@ from palserver.licensing.tracking.lingering import is_lingering
 from palserver.licensing.tracking.queue import QUEUE_POOL_PREFIX, is_queue_record
 from palserver.licensing.tracking.removal import REMOVED_POOL
 from palserver.licensing.tracking.sharing import get_feature, is_group_member
+from palserver.model.name_search import fold_name
 from palserver.model.requests import ADDRESS_KEY
 from palserver.model.seats import SeatGrant, SeatRecord, require_grant
 from palserver.node.node import LicenseServerNode
@@ -180,7 +181,7 @@ def _build_row(seat: SeatRecord) -> CheckoutRow:
         seats=seats,
         since_s=grant.granted_at,
         until_s=grant.borrowed_until,
-        search_text=f"{user}@{host} {app}".casefold(),
+        search_text=f"{fold_name(user)}@{fold_name(host)} {fold_name(app)}",
     )
 
 

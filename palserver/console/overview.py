@@ -24,6 +24,7 @@ from palserver.model.license_lines import (
     summarize_pool,
 )
 from palserver.model.matched_text import GIVES_WAY
+from palserver.model.name_search import fold_name
 from palserver.model.problems import format_utc
 from palserver.model.requests import Usage
 from palserver.model.roles import Role
@@ -211,13 +212,13 @@ def _search_features(
     selected_feature = request.field("feature")
     no_checkouts = FeatureCheckoutList()
     pools = {pool["feature"]: pool for pool in pool_usage} or _summarize_licensed_pools(node)
-    terms = request.field("q").casefold().split()[:MAX_SEARCH_TERMS]
+    terms = [fold_name(term) for term in request.field("q").split()[:MAX_SEARCH_TERMS]]
     for name in paced({**pools, **checkouts_by_feature}):
         if selected_feature and name != selected_feature:
             continue
         checkouts = checkouts_by_feature.get(name, no_checkouts)
         # Terms that do not match the feature's name must match one of its checkouts.
-        checkout_terms = [term for term in terms if term not in name.casefold()]
+        checkout_terms = [term for term in terms if term not in fold_name(name)]
         matches = checkouts.search(checkout_terms, request.field("sort"), is_admin=is_admin)
         if matches or selected_feature or not checkout_terms:
             pool = pools.get(name, {})

@@ -16,13 +16,14 @@ from palserver.background import run_in_background
 from palserver.console.page_request import ConsoleRequest
 from palserver.events.event import ADMIN_EVENT_KINDS, MAX_TIMESTAMP_US, EventQuery, parse_time
 from palserver.history.groups import has_host_groups
-from palserver.history.page import LEGEND, render_chart, split_by_feature
-from palserver.history.report import HistoryReport, build_report, format_csv
+from palserver.history.page import LEGEND, has_shortage, render_chart, split_by_feature
+from palserver.history.report import HistoryReport, ReportRow, build_report, format_csv
 from palserver.history.usage_counter import local_day
 
 EVENTS_PER_PAGE = 100
 DEFAULT_PERIOD_DAYS = 30
 MAX_CHARTS = 30
+MAX_FEATURE_ROWS = 500
 
 # The keys are both menu labels and values of the ``kind`` URL parameter.
 KIND_FILTERS = {
@@ -54,7 +55,8 @@ async def show_events(request: ConsoleRequest) -> Response:
         before_us=request.int_field("before") or before_us,
         limit=EVENTS_PER_PAGE + 1,  # The extra event reveals whether there is another page.
     )
-    result: Mapping[str, Any] = await request.run_command("events", asdict(query))
+    command = "search_events" if query.user or query.feature else "events"
+    result: Mapping[str, Any] = await request.run_command(command, asdict(query))
     events = result["events"][:EVENTS_PER_PAGE]
     next_cursor = events[-1]["at_us"] if len(result["events"]) > EVENTS_PER_PAGE else 0
     return request.render(
@@ -82,7 +84,10 @@ def _render_usage(
     """Render the usage page, with a daily chart for each feature that was licensed or used."""
     days = split_by_feature(report.days)
     selected_feature = request.field("feature")
-    names = [name for name in days if not selected_feature or name == selected_feature]
+    features = report.features
+    if len(features) > MAX_CHARTS:
+        features = sorted(features, key=_demand_sort_key, reverse=True)
+    names = [row["feature"] for row in features if selected_feature in {"", row["feature"]}]
     charted = [name for name in names if any(day["limit"] or day["peak"] for day in days[name])]
     # Charts contain only numbers and dates, so they need no escaping.
     charts = {
@@ -94,11 +99,17 @@ def _render_usage(
         report=report,
         since=since,
         until=until,
+        features=features[:MAX_FEATURE_ROWS],
         charts=charts,
+        more_charts=len(charted) - len(charts),
         legend=Markup(LEGEND),  # noqa: S704
         users=split_by_feature(report.users),
         groups=split_by_feature(report.groups or ()),
     )
+
+
+def _demand_sort_key(usage: ReportRow) -> tuple[bool, float, int]:
+    return has_shortage(usage), usage["hours"], usage["checkouts"]
 
 
 async def send_csv(request: ConsoleRequest) -> Response:
@@ -124,8 +135,9 @@ def _parse_date_range(request: ConsoleRequest) -> tuple[str, str]:
 
 
 def _render_date_range_error(request: ConsoleRequest) -> Response:
-    text = "Enter dates in the format 2026-01-31, with the earlier date first."
-    return request.render_message(400, "Invalid date range", text)
+    since = request.field("since")
+    until = request.field("until")
+    return request.render("usage", 400, report=None, since=since, until=until)
 
 
 async def _load_report(

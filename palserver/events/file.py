@@ -16,6 +16,7 @@ from palclient.platforms.files import create_private_database
 from palclient.text.excerpt import escape_unprintable
 from palclient.text.pacing import paced
 from palserver.events.event import MAX_TIMESTAMP_US, AuditEvent, EventQuery
+from palserver.model.name_search import fold_name
 from palserver.state_dir.freeze import wait_until_thawed
 
 EVENTS_FILE = "events.db"
@@ -61,11 +62,22 @@ _MAX_USER_LENGTH = 1_000
 
 _SELECT_EVENTS = """
 SELECT * FROM events WHERE at_us >= :since AND at_us < :before
-    AND (:user = '' OR user GLOB :user OR user || '@' || host GLOB :user)
-    AND (:feature = '' OR feature = :feature COLLATE NOCASE)
+    AND (:user = '' OR {user_filter})
+    AND (:feature = '' OR {feature_filter})
     AND (:kinds = '' OR instr(:kinds, ' ' || kind || ' '))
 ORDER BY at_us DESC LIMIT :limit
 """
+
+# Each call of fold_name takes the GIL, so LIMIT makes SQLite remove the duplicates first.
+_PARTIAL_FILTER = """
+{column} IN (
+    SELECT name FROM (
+        SELECT DISTINCT {column} AS name FROM events
+        WHERE at_us >= :since AND at_us < :before LIMIT -1
+    ) WHERE instr(fold_name(name), :{parameter})
+)
+"""
+_USER_AT_HOST = "user || '@' || host"
 
 
 class EventDatabase:
@@ -142,13 +154,17 @@ def _prune_old_events(db: sqlite3.Connection) -> None:
             db.execute(_DELETE_OLDEST, (category, min(remaining, DELETE_BATCH_SIZE)))
 
 
-def read_events(state_dir: Path, query: EventQuery) -> list[dict[str, Any]]:
-    """Query the audit database for matching events, newest first. Raises ConfigError."""
+def read_events(
+    state_dir: Path, query: EventQuery, *, is_search: bool = False
+) -> list[dict[str, Any]]:
+    """Query the audit database for matching events, newest first. Raises ConfigError.
+
+    With ``is_search``, the user and feature may be part of a name, and accents are ignored.
+    """
     path = state_dir / EVENTS_FILE
+    statement, names = _build_search(query) if is_search else _build_exact_query(query)
     parameters = {
-        "user": "".join(map(_char_to_glob, query.user[:_MAX_USER_LENGTH])),
-        # Command-line arguments can contain undecodable bytes.
-        "feature": escape_unprintable(query.feature),
+        **names,
         "kinds": f" {' '.join(query.kinds)} " if query.kinds else "",
         "since": query.since_us,
         "before": query.before_us,
@@ -158,13 +174,35 @@ def read_events(state_dir: Path, query: EventQuery) -> list[dict[str, Any]]:
         if EVENTS_FILE not in {entry.name for entry in state_dir.iterdir()}:
             return []
         with closing(sqlite3.connect(path)) as db:
-            rows = db.execute(_SELECT_EVENTS, parameters) if _check_schema_version(db) else ()
+            db.create_function("fold_name", 1, fold_name)
+            rows = db.execute(statement, parameters) if _check_schema_version(db) else ()
             return [AuditEvent._make(row)._asdict() for row in paced(rows)]
     except (OSError, sqlite3.Error) as error:
         raise ConfigError(
             f"Cannot read {path}: {getattr(error, 'strerror', error)}.",
             advice="Run this command as the server's user, with the same --state-dir.",
         ) from error
+
+
+def _build_exact_query(query: EventQuery) -> tuple[str, dict[str, str]]:
+    """Return the statement that matches whole names, and its user and feature parameters."""
+    statement = _SELECT_EVENTS.format(
+        user_filter=f"user GLOB :user OR {_USER_AT_HOST} GLOB :user",
+        feature_filter="feature = :feature COLLATE NOCASE",
+    )
+    user = "".join(map(_char_to_glob, query.user[:_MAX_USER_LENGTH]))
+    # Command-line arguments can contain undecodable bytes.
+    return statement, {"user": user, "feature": escape_unprintable(query.feature)}
+
+
+def _build_search(query: EventQuery) -> tuple[str, dict[str, str]]:
+    """Return the statement that matches parts of names, and its user and feature parameters."""
+    user_column = _USER_AT_HOST if "@" in query.user else "user"
+    statement = _SELECT_EVENTS.format(
+        user_filter=_PARTIAL_FILTER.format(column=user_column, parameter="user"),
+        feature_filter=_PARTIAL_FILTER.format(column="feature", parameter="feature"),
+    )
+    return statement, {"user": fold_name(query.user), "feature": fold_name(query.feature)}
 
 
 def read_oldest_event_us(state_dir: Path) -> int:

@@ -8,6 +8,7 @@ import sqlite3
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -82,14 +83,18 @@ class EventLog:
             detail = f"{dropped} events are missing: the disk was full or too slow. See debug.log."
             self.record([AuditEvent(0, "gap", detail=detail)])
 
-    async def read(self, query: EventQuery, server: str) -> dict[str, Any]:
+    async def read(
+        self, query: EventQuery, server: str, *, is_search: bool = False
+    ) -> dict[str, Any]:
         """Return matching events tagged with the server's name, and warnings if any are missing."""
         await self.flush()
         warnings = []
         if self.is_failing or self.error_suppressor.has_failed_recently:
             warnings = [f"Recent events from {server} are missing because writing them failed."]
         try:
-            events = await run_in_background(read_events, self._state_dir, query)
+            events = await run_in_background(
+                partial(read_events, self._state_dir, query, is_search=is_search)
+            )
         except PalError as error:
             events = []
             warnings = [f"Events from {server} are missing. {error.message}"]

@@ -29,6 +29,7 @@ _HEAD = """\
 body { font: 15px/1.5 system-ui, sans-serif; max-width: 58rem; margin: 2rem auto; padding: 0 1rem }
 h2 { margin: 2.5rem 0 0; overflow-wrap: anywhere }
 div { overflow-x: auto }
+div:has(> svg) { direction: rtl } svg { direction: ltr }
 table { border-collapse: collapse; width: 100%; font-variant-numeric: tabular-nums }
 th, td { padding: .25rem .6rem; border-bottom: 1px solid #8884; text-align: right }
 .text { text-align: left; overflow-wrap: anywhere; min-width: 7rem }
@@ -41,7 +42,8 @@ svg { min-width: 36rem; font-size: 13px; fill: currentColor }
 
 LEGEND = (
     '<p><span class="peak">&#9632;</span> Daily peak &emsp;<span class="short">&#9632;</span>'
-    " Daily peak with a seat shortage &emsp;<b>- - -</b> Licensed seats</p>"
+    " Daily peak with a seat shortage &emsp;&#9679; Checkouts were queued"
+    " &emsp;<b>- - -</b> Licensed seats</p>"
 )
 
 
@@ -95,7 +97,7 @@ def render_chart(days: Sequence[ReportRow]) -> Iterator[str]:
     day_width = WIDTH / day_count
     seat_height = HEIGHT / axis_max
     yield (
-        f'<div><svg viewBox="-60 -10 {WIDTH + 100} {HEIGHT + 40}" role="img"'
+        f'<div><svg viewBox="-60 -10 {WIDTH + 120} {HEIGHT + 40}" role="img"'
         ' aria-label="Daily peak usage compared with licensed seats">'
     )
     # Grid lines and axis labels.
@@ -103,6 +105,8 @@ def render_chart(days: Sequence[ReportRow]) -> Iterator[str]:
         y = HEIGHT - seats * seat_height
         yield f'<path class="grid" d="M0 {y:.1f}H{WIDTH}"/>'
         yield f'<text x="-8" y="{y + 4:.1f}" text-anchor="end">{seats}</text>'
+        # A narrow screen shows only the right end, which has the latest days.
+        yield f'<text x="{WIDTH + 8}" y="{y + 4:.1f}">{seats}</text>'
     for offset in range(0, day_count, math.ceil(day_count / 7)):
         x = (offset + 0.5) * day_width
         label = date.fromordinal(ordinals[0] + offset)
@@ -113,7 +117,7 @@ def render_chart(days: Sequence[ReportRow]) -> Iterator[str]:
     for ordinal, day in zip(ordinals, days, strict=True):
         x = (ordinal - ordinals[0]) * day_width
         height = day["peak"] * seat_height
-        css = "short" if day["no_seat"] or day["queued"] else "peak"
+        css = "short" if has_shortage(day) else "peak"
         title = "{day}: {peak} of {limit} seats, {no_seat} unserved, {queued} queued".format_map(
             day
         )
@@ -121,8 +125,16 @@ def render_chart(days: Sequence[ReportRow]) -> Iterator[str]:
             f'<rect class="{css}" x="{x + (day_width - width) / 2:.2f}" y="{HEIGHT - height:.1f}"'
             f' width="{width:.2f}" height="{height:.1f}"><title>{title}</title></rect>'
         )
+        if day["queued"]:
+            yield f'<circle cx="{x + day_width / 2:.2f}" cy="{HEIGHT - height - 6:.1f}" r="3"/>'
         limit_path.append(f"{x:.2f} {HEIGHT - day['limit'] * seat_height:.1f}h{day_width:.2f}")
     yield f'<path class="limit" d="M{"L".join(limit_path)}"/></svg></div>'
+
+
+def has_shortage(usage: ReportRow) -> bool:
+    """Return whether seats ran short. A queue alone may be caused by a MAX rule."""
+    has_queue_at_limit = usage["queued"] and usage["peak"] >= usage["limit"]
+    return bool(usage["no_seat"] or has_queue_at_limit)
 
 
 def _round_step(minimum: float) -> int:

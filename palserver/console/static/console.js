@@ -6,17 +6,27 @@ const stale = document.getElementById("stale");
 const search = document.getElementById("search");
 let timer, activeController, selectedAt = 0, updatedAt = new Date();
 
+// A user can appear under several features, and several times under one, with the same links.
+function listSameLinks(element, link) {
+  const getFeature = (a) => a.closest("article")?.getAttribute("aria-label");
+  const isSame = (a) => a.href === link.href && getFeature(a) === getFeature(link);
+  return [...element.querySelectorAll("a")].filter(isSame);
+}
+
 // Preserves focus and scroll positions, and leaves recently selected text alone for copying.
 function replaceContent(element, fresh) {
   const selection = getSelection();
   const isSelected = !selection.isCollapsed && selection.containsNode(element, true);
   const isBeingCopied = isSelected && Date.now() < selectedAt + 20000;
   if (!fresh || isBeingCopied || element.innerHTML === fresh.innerHTML) return;
-  const href = element.contains(document.activeElement) && document.activeElement.href;
+  const focused = document.activeElement;
+  const focusIndex = listSameLinks(element, focused).indexOf(focused);
   const offsets = [...element.querySelectorAll(".scroll")].map((box) => box.scrollLeft);
   element.replaceChildren(...fresh.childNodes);
   element.querySelectorAll(".scroll").forEach((box, i) => (box.scrollLeft = offsets[i] ?? 0));
-  [...element.querySelectorAll("a")].find((a) => a.href === href)?.focus({ preventScroll: true });
+  if (focusIndex < 0) return;
+  const links = listSameLinks(element, focused);
+  (links[focusIndex] ?? links.at(-1))?.focus({ preventScroll: true });
 }
 
 async function update() {

@@ -199,3 +199,37 @@ def test_open_console_pages_update_during_failover(page, browser, triad):
         triad.start(primary)
         wait_for_text(primary_page, "2 of 5")
         primary_page.get_by_text("This server is not responding.").wait_for(state="hidden")
+
+
+def test_refresh_keeps_focus_on_links_of_user_with_several_seats(page, server):
+    server.write_license(F="permanent 9", G="permanent 9")
+    set_password(server)
+    server.start()
+    for feature in "FGG":
+        server.checkout(feature=feature, user="ann")
+    open_console(page, server, "/console/login")
+    log_in(page)
+    free_link = page.get_by_role("link", name="Free the seat of ann on pc7 for G").nth(1)
+    user_link = page.get_by_role("link", name="ann", exact=True).nth(1)
+
+    for number, link in enumerate((free_link, user_link)):
+        link.focus()
+        server.checkout(user=f"newcomer{number}")
+        wait_for_text(page, f"newcomer{number}")
+        assert link.evaluate("link => link === document.activeElement")
+
+
+def test_usage_on_phone_opens_at_latest_days_and_hints_at_scrolling(page, server):
+    set_password(server)
+    server.start().checkout()
+    open_console(page, server, "/console/usage")
+    log_in(page)
+    chart = page.get_by_role("img", name="Daily peak usage")
+    chart.wait_for()
+    assert page.get_by_text("Scroll the table").is_hidden()
+
+    page.set_viewport_size({"width": 360, "height": 700})
+    page.reload()
+    box = chart.bounding_box()
+    assert box["x"] < 0 < box["x"] + box["width"] <= 360
+    assert page.get_by_text("Scroll the table").is_visible()

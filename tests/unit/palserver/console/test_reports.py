@@ -6,6 +6,11 @@ from datetime import date, timedelta
 from palserver.console.reports import DEFAULT_PERIOD_DAYS
 from palserver.history.usage_counter import local_day
 from palserver.model.requests import Checkout
+from tests.support.processes.console import hidden_fields
+
+
+def list_charts(admin, **query):
+    return re.findall(r'chart" aria-label="(.*?)"', admin.get("/console/usage", **query).body)
 
 
 def test_second_page_of_events_continues_without_gap_or_overlap(server, admin, monkeypatch):
@@ -57,11 +62,8 @@ def test_usage_page_charts_licensed_features_or_selected_one(server, admin):
     holder = {"user": "ann", "host": "pc"}
     server.request(Checkout(id="1", feature="TYPO", version="1", count=1, holder=holder))
 
-    def list_charts(**query):
-        return re.findall(r'chart" aria-label="(.*?)"', admin.get("/console/usage", **query).body)
-
-    assert list_charts() == list_charts(feature="F") == ["F"]
-    assert list_charts(feature="TYPO") == []
+    assert list_charts(admin) == list_charts(admin, feature="F") == ["F"]
+    assert list_charts(admin, feature="TYPO") == []
 
 
 def test_groups_appear_once_defined_but_in_csv_only_on_request(server, admin):
@@ -75,3 +77,38 @@ def test_groups_appear_once_defined_but_in_csv_only_on_request(server, admin):
     assert "design users" in admin.get_text("/console/usage")
     assert "design" in admin.get("/console/usage.csv", by="group").body
     assert "design" not in admin.get("/console/usage.csv").body
+
+
+def test_busiest_features_are_charted_if_there_are_too_many(server, admin, monkeypatch):
+    monkeypatch.setattr("palserver.console.reports.MAX_CHARTS", 2)
+    lines = [f"INCREMENT {name} {server.vendor} 1.0 permanent 5 SIGN=1\n" for name in "ABCD"]
+    server.license.write_text(server.license.read_text() + "".join(lines))
+    server.run(server.admin.reread())
+    holder = {"user": "ann", "host": "pc"}
+    server.request(Checkout(id="1", feature="D", version="1", count=1, holder=holder))
+    server.checkout("2", count=3)
+    server.advance(60)
+
+    assert list_charts(admin) == ["F", "D"]
+    assert "one of the 3 more" in admin.get_text("/console/usage")
+    assert list_charts(admin, feature="B") == ["B"]
+
+
+def test_usage_form_keeps_feature_and_reversed_dates(admin):
+    assert hidden_fields(admin.get("/console/usage", feature="F"))["feature"] == "F"
+    response = admin.get("/console/usage", feature="F", since="2030-01-02", until="2030-01-01")
+    assert hidden_fields(response)["feature"] == "F"
+    assert re.findall(r'type="date".*value="(.*)"', response.body) == ["2030-01-02", "2030-01-01"]
+    assert "earlier date first" in response.body
+
+
+def test_chart_shows_shortage_for_full_pool_but_not_for_max_rule(server, admin):
+    server.options.write_text("MAX 1 F USER ann\n")
+    server.run(server.admin.reread())
+    server.checkout("held", user="ann")
+    assert server.checkout("over-max", user="ann", queue=True) == 202
+    assert '<rect class="peak"' in admin.get("/console/usage").body
+
+    server.checkout("rest", user="bob", count=4)
+    assert server.checkout("pool-full", user="cy", queue=True) == 202
+    assert '<rect class="short"' in admin.get("/console/usage").body

@@ -38,8 +38,9 @@ def read_bars(chart, attribute):
 def read_seat_axis(chart):
     """Map each seat count on the vertical axis to the y coordinate of its grid line."""
     seats = [int(label.text) for label in chart.iter("text") if label.text.isdigit()]
+    assert seats[::2] == seats[1::2]  # Each grid line has a label at both ends.
     heights = [read_numbers(line.get("d"))[1] for line in chart.findall("path[@class='grid']")]
-    return dict(zip(seats, heights, strict=True))
+    return dict(zip(seats[::2], heights, strict=True))
 
 
 def read_day_axis(chart):
@@ -118,11 +119,19 @@ def test_month_long_chart_has_no_overlapping_bars_or_clipped_labels():
         x, y = (float(label.get(name)) for name in "xy")
         assert left < x < left + width
         assert top < y < top + height
-        assert x < 0 or y > HEIGHT  # Outside the plot area.
+        assert not 0 <= x <= WIDTH or y > HEIGHT  # Outside the plot area.
 
 
 @pytest.mark.parametrize(
-    "field, style", [("no_seat", "short"), ("queued", "short"), ("denials", "peak")]
+    "field, peak, style",
+    [
+        ("no_seat", 1, "short"),
+        ("queued", 5, "short"),
+        ("queued", 4, "peak"),
+        ("denials", 5, "peak"),
+    ],
 )
-def test_bar_is_highlighted_only_for_seat_shortage(field, style):
-    assert draw_chart(make_usage(peak=1, **{field: 1})).find("rect").get("class") == style
+def test_bar_is_highlighted_only_for_seat_shortage(field, peak, style):
+    chart = draw_chart(make_usage(peak=peak, limit=5, **{field: 1}))
+    assert chart.find("rect").get("class") == style
+    assert len(chart.findall("circle")) == (field == "queued")
