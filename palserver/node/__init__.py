@@ -13,6 +13,7 @@ uninterrupted period as master. `palserver.triad` explains why no seat is ever g
     master.py             one term: when decisions are committed and responses are sent
     configuration.py      derive the runtime configuration from the settings and files
     license_switch.py     select another day's license lines off the event loop
+    automatic_renewal.py  apply a renewal on disk when a feature has no valid line
     admin_commands.py     admin commands, such as reread and remove
     admission.py          the rate limits of relayed requests
     audit.py              record those commands in the event log

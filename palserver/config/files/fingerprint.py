@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Collection
 from contextlib import suppress
+from itertools import filterfalse
 from pathlib import Path
 
 from palclient.errors import ConfigError
@@ -20,10 +22,20 @@ def fingerprint_files(*configs: LoadedConfigFiles) -> object:
         str(path) for files in configs for path in (*files.implicit_paths, *files.settings.paths())
     }
     licenses = {path for files in configs for path in files.settings.licenses}
+    return [_file_metadata(path) for path in sorted(paths | _list_license_files(licenses))]
+
+
+def fingerprint_licenses(licenses: Collection[Path]) -> object:
+    """Like `fingerprint_files`, but only for these license files and directories. Blocks."""
+    return [_file_metadata(path) for path in sorted(_list_license_files(licenses))]
+
+
+def _list_license_files(licenses: Collection[Path]) -> set[str]:
+    paths = set(map(str, filterfalse(os.path.isdir, licenses)))
     for directory in filter(os.path.isdir, licenses):
         with suppress(ConfigError):
             paths.update(list_licenses(str(directory)))
-    return [_file_metadata(path) for path in sorted(paths)]
+    return paths
 
 
 def _file_metadata(path: str) -> object:

@@ -46,6 +46,24 @@ sys.exit(palserver.cli.main())
 """
 
 
+# The file "ahead", next to the license or settings file, holds the clock offset in seconds.
+SERVER_WITH_CLOCK_OFFSET = """
+import pathlib, sys, time, palserver.cli
+flag = "--config" if "--config" in sys.argv else "--license"
+ahead = pathlib.Path(sys.argv[sys.argv.index(flag) + 1]).with_name("ahead")
+true_time = time.time
+time.time = lambda: true_time() + (float(ahead.read_text()) if ahead.exists() else 0)
+sys.exit(palserver.cli.main())
+"""
+
+
+def set_clock_offset(node, clock_offset_s):
+    """Set a server's wall clock ahead, by atomically replacing the offset file that it reads."""
+    temporary = node.license_file.with_name("new")
+    temporary.write_text(str(clock_offset_s))
+    temporary.replace(node.license_file.with_name("ahead"))
+
+
 @dataclass(frozen=True)
 class ServerResponse:
     """An HTTP response, with lowercase header names. A JSON ``body`` is already parsed."""

@@ -4,23 +4,12 @@ from datetime import UTC, datetime, timedelta
 
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S, PalserverTriad
 from tests.support.processes.children import wait_until
-from tests.support.processes.servers import DAY_S, new_checkout_id
-
-# The file "ahead", next to the license, holds the server's clock offset in seconds.
-SERVER_WITH_CLOCK_OFFSET = """
-import pathlib, sys, time, palserver.cli
-ahead = pathlib.Path(sys.argv[sys.argv.index("--license") + 1]).with_name("ahead")
-true_time = time.time
-time.time = lambda: true_time() + (float(ahead.read_text()) if ahead.exists() else 0)
-sys.exit(palserver.cli.main())
-"""
-
-
-def set_clock_offset(node, clock_offset_s):
-    """Set a server's wall clock ahead, by atomically replacing the offset file that it reads."""
-    temporary = node.license_file.with_name("new")
-    temporary.write_text(str(clock_offset_s))
-    temporary.replace(node.license_file.with_name("ahead"))
+from tests.support.processes.servers import (
+    DAY_S,
+    SERVER_WITH_CLOCK_OFFSET,
+    new_checkout_id,
+    set_clock_offset,
+)
 
 
 def test_master_with_fast_clock_does_not_expire_borrowed_seats(tmp_path, etcd):
