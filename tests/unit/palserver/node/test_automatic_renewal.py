@@ -189,6 +189,7 @@ def test_automatic_reread_off_leaves_renewal_to_reread(server):
     settle(server, DAY_S)
     assert server.checkout("a") == "expired"
     assert "AUTOMATIC_REREAD OFF" in explain_wait(server)
+    assert server.node.files.lint_messages == ()
     assert "cannot renew" not in str(server.run(server.admin.reread())["warnings"])
     assert server.checkout("a") == 201
 
