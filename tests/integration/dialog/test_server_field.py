@@ -220,6 +220,28 @@ def test_site_key_is_withheld_from_moved_server_until_user_enters_it(
     checkout("F").checkin()
 
 
+@pytest.mark.long
+def test_license_window_asks_for_other_key_and_restores_site_key(
+    open_dialog, server, access_key_flags, tmp_path
+):
+    other_key = "the-key-of-another-site"
+    (tmp_path / "other-keys").write_text(other_key)
+    server.start(*access_key_flags)
+    write_site_servername(tmp_path, server.servername, f"LICENSE_ACCESS_KEY={ACCESS_KEY}")
+    with ServerProcess(tmp_path / "other") as other_server, checkout("F") as lease:
+        other_server.write_license(F="permanent 1")
+        other_server.start("--access-keys", tmp_path / "other-keys")
+        dialog = enter_server(open_dialog(lease), other_server.servername)
+        wait_for_page(dialog, PageKind.REFUSED, "Access key:")
+        dialog.press(ButtonAction.USE_ACCESS_KEY, other_key)
+        wait_for_page(dialog, PageKind.LEASE)
+        assert lease.master.port == other_server.port
+
+        wait_for_page(enter_server(dialog, server.servername), PageKind.LEASE)
+        assert lease.master.port == server.port
+    checkout("F").checkin()
+
+
 def test_pasted_ini_lines_configure_server_tls_and_access_key(
     open_dialog, server, access_key_flags, trusted_tls_flags
 ):
