@@ -27,6 +27,8 @@ _OFF_VALUES = FALSE_VALUES | {"n", "none", "disable", "disabled"}
 _START = r"(?i)[\s\ufeff\u200b]*+(?:\$env:|\")?(?![_\W])"
 _WITH_SEPARATOR = _START + r"([^=:\uff1d\uff1a]++)[=:\uff1d\uff1a]++(.*)"
 _WITHOUT_SEPARATOR = _START + r"((?:setx\s+)?\S++)\s(.*)"
+# Other text cannot be an alias. Skipping it makes a large file several times faster to load.
+_CANDIDATE = re.compile(r"(?ai)tls|tsl|ssl|ca|[^\x00-\x7f]")
 
 
 class AliasLine(NamedTuple):
@@ -61,10 +63,12 @@ def find_tls_aliases(document: IniDocument) -> TlsAliases:
 
 def iter_alias_lines(document: IniDocument) -> Iterator[AliasLine]:
     """Yield the lines in SERVERNAME's section that are aliases, and have a usable value."""
+    if not _CANDIDATE.search(document.text):
+        return
     lines = LINE_END.split(document.text)
     parsed_lines = {entry.line for key in (TLS.key, CA_FILE.key) for entry in document.entries(key)}
     for number in document.find_servername_section():
-        if number not in parsed_lines:
+        if number not in parsed_lines and _CANDIDATE.search(lines[number - 1]):
             text = document.readable(lines[number - 1])
             if alias := _parse_alias(number, text):
                 yield alias
