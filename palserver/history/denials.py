@@ -15,6 +15,7 @@ from typing import NamedTuple, TypeVar
 
 from palserver.history.groups import host_key
 from palserver.licensing.usage_log import UsageEvent
+from palserver.model.requests import Checkout
 from palserver.model.timing import HOUR_S, LONG_AGO
 
 WINDOW_S = 60.0
@@ -77,6 +78,8 @@ class DenialAggregator:
         self._queued_by_rule: _LruCache[bool] = OrderedDict()
         # Queued checkouts from rate-limited addresses, which are counted without a user name.
         self._queued_anonymously: _LruCache[bool] = OrderedDict()
+        # Processes that queued for one of several editions, and whether they have a seat since.
+        self._edition_waits: _LruCache[bool] = OrderedDict()
         # A token bucket per address limits new groups. This is when each bucket is full again.
         self._refilled_at: _LruCache[float] = OrderedDict()
         # A heap of the open time windows, as (end time, tiebreaker, group).
@@ -107,6 +110,8 @@ class DenialAggregator:
             elif event.kind == "QUEUED":
                 to_count.append(self._count_queued(event, user, now))
             elif event.kind == "OUT":  # A successful checkout.
+                if self._edition_waits and (process := _process_key(event)) in self._edition_waits:
+                    _cache_put(self._edition_waits, process, value=True, now=now)
                 host = _event_host_key(event, user)
                 to_count.append(CountedEvent("OUT", event.feature, user, host=host))
             to_log.append(event)
@@ -184,12 +189,18 @@ class DenialAggregator:
             _cache_put(self._queued_anonymously, event.checkout.id, value=True, now=now)
         if get_denial_reason(event) not in SHORTAGE_REASONS:
             _cache_put(self._queued_by_rule, event.checkout.id, value=True, now=now)
+        if _is_tentative(event):
+            _cache_put(self._edition_waits, _process_key(event), value=False, now=now)
         return CountedEvent("QUEUED", event.feature, user, host=_event_host_key(event, user))
 
     def _count_abandoned(self, event: UsageEvent, user: str, now: float) -> CountedEvent:
         """Count a checkout that left the queue without a seat."""
         was_queued_by_rule = self._queued_by_rule.pop(event.checkout.id, None)
-        no_seat = not was_queued_by_rule and self._record_shortage_if_new(_job_key(event), now)
+        has_other_edition = _is_tentative(event) and _cache_get(
+            self._edition_waits, _process_key(event), now
+        )
+        is_shortage = not (was_queued_by_rule or has_other_edition)
+        no_seat = is_shortage and self._record_shortage_if_new(_job_key(event), now)
         if self._queued_anonymously.pop(event.checkout.id, None):
             user = OTHER_USERS
         return CountedEvent("DEQUEUED", event.feature, user, no_seat, _event_host_key(event, user))
@@ -211,9 +222,17 @@ def _event_host_key(event: UsageEvent, user: str) -> str:
     return host_key(event.address, "" if user == OTHER_USERS else event.holder.get("host", ""))
 
 
-def _job_key(event: UsageEvent) -> Hashable:
+def _is_tentative(event: UsageEvent) -> bool:
+    return isinstance(event.checkout, Checkout) and event.checkout.is_tentative
+
+
+def _process_key(event: UsageEvent) -> Hashable:
     holder = event.holder
-    return event.feature, holder["user"], holder["host"], holder.get("pid")
+    return holder["user"], holder["host"], holder.get("pid")
+
+
+def _job_key(event: UsageEvent) -> Hashable:
+    return event.feature, _process_key(event)
 
 
 def _cache_get(cache: _LruCache[Value], key: Hashable, now: float) -> Value | None:

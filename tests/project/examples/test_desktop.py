@@ -281,6 +281,21 @@ def test_first_documented_dialog_example_gets_seat(page, triad, screen):
     assert seats_in_use(triad) == 0
 
 
+@pytest.mark.slow
+def test_documented_editions_example_gets_lesser_edition_and_add_on(screen):
+    pytest.importorskip("tkinter")
+    examples = (block.text for block in blocks(ROOT / "docs/howto/desktop.md"))
+    example = next(text for text in examples if "export_pdf" in text)
+    prelude = "import tkinter\nroot = tkinter.Tk()\nwrite_pdf = lambda: print('exported')\n"
+    program = f"{prelude}{example}\nwith lease: print(lease.feature, is_pro); export_pdf()"
+    with FakeTriad(features={"SKETCH_STD": 1, "SKETCH_PDF": 1}, ttl_s=5) as triad:
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
+        environment = screen | {"PALCLIENT_SERVERNAME": triad.servername}
+        with PythonProcess(program, environment=environment) as child:
+            assert child.wait_for_exit() == 0, child.stderr
+            assert child.stdout_lines == ["SKETCH_STD False", "exported"]
+
+
 LOG_WINDOW_PRELUDE = """
 import logging, threading, tkinter, palclient
 logging.getLogger().setLevel(logging.INFO)

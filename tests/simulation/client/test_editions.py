@@ -1,6 +1,7 @@
 """A checkout with a list of editions gets the best one that its user has."""
 
 import asyncio
+from contextlib import suppress
 from math import inf
 
 import pytest
@@ -16,6 +17,7 @@ from palclient import (
     Waiting,
 )
 from palclient.issuing import Feature, issue_on
+from palserver.history.file import read_rows
 from palserver.model.requests import Usage
 from tests.simulation.client.helpers import replace_license, source_of
 from tests.support.simulated.clients import (
@@ -267,6 +269,25 @@ def test_wait_takes_edition_that_becomes_free(any_site, freed):
     assert any_site.denied_features() == []
     assert {event.lease_id for event in any_site.scenario.events_of(Waiting)} == {lease.id}
     assert any_site.scenario.stays_valid_over_time(lease)
+
+
+@pytest.mark.parametrize("freed_after_s, unserved", [(10, 0), (100, 1)])
+def test_wait_counts_as_unserved_only_if_it_gets_no_edition(site, freed_after_s, unserved):
+    site.take_seat("PRO")
+    site.release_later(freed_after_s, site.take_seat("STD"))
+    with suppress(SeatsTaken):
+        site.checkout(wait=30)
+    site.simulation.advance(1)
+    site.server.run(site.server.admin.history())
+    rows = read_rows(site.server.settings.state_dir)
+    assert sum(row.no_seat for row in rows if not row.user) == unserved
+
+
+def test_wait_takes_edition_that_is_freed_just_before_it_times_out(site):
+    site.take_seat("PRO")
+    site.release_later(29.8, site.take_seat("STD"))
+    assert site.checkout(wait=30).feature == "STD"
+    assert site.usage() == {"PRO": (1, 0), "STD": (1, 0)}
 
 
 def test_wait_queues_for_best_full_edition_until_it_times_out(site):

@@ -106,6 +106,18 @@ def test_dialog_lists_holders_and_waits_in_queue_for_seat(start_application, ser
     assert_clean_exit(dialog)
 
 
+def test_dialog_queues_for_best_edition_and_takes_another(start_application, server):
+    server.write_license(PRO="permanent 1", F="permanent 1")
+    server.start().checkout(feature="PRO", user="bob")
+    server.checkout(checkout_id := new_checkout_id())
+    dialog = start_application(["PRO", "F"], servers=server.servername)
+    dialog.wait_for_text("bob | ", "number 1 of 1")
+    server.checkin(checkout_id)
+    assert dialog.wait_for_acquired_feature() == "F"
+    assert (server.pool("PRO")["in_use"], server.pool("PRO")["queued"]) == (1, 0)
+    assert_clean_exit(dialog)
+
+
 @pytest.mark.parametrize("close_by", ["Escape", "parent"])
 def test_closing_dialog_or_parent_window_leaves_queue(start_application, server, close_by):
     server.start()
