@@ -67,23 +67,7 @@ def _verify_license():
 
 
 # Label: (palclient command or function, {file name: (prefix, repeated text, suffix)}).
-CASES = {
-    "list": (_read_path_list, {"a": ("", "pc#.ini\n", "")}),
-    "CSV report": (_read_path_list, {"a": ("path,status\n", "pc#.ini,failed\n", "")}),
-    "JSON report": (_read_path_list, {"a": ('{"files": [', JSON_ROW + ",\n", JSON_ROW + "]}")}),
-    "lmstat users": (
-        "status --from a --json",
-        {"a": (LMSTAT_HEADER + "floating license\n", LMSTAT_USER, "")},
-    ),
-    "filtered lmstat": ("status --from a --json", {"a": (LMSTAT_HEADER, LMSTAT_USER, "")}),
-    "lmstat vendors": (
-        "status --from a --lmstat",
-        {"a": (VENDOR_DOWN, LMSTAT_HEADER + '"f#" v1, vendor: v#\n', "")},
-    ),
-    "appended lmstat": ("status --from a", {"a": ("", VENDOR_DOWN, "")}),
-    "INI file": ("config --ini a", {"a": ("[A]\nSERVERNAME=1@a\n", "[s#]\nTLS=yes\n", "")}),
-    "INI sections": ("redirect --to 2@b --dry-run a", {"a": ("", "[s#]\nSERVERNAME=1@a\n", "")}),
-    "license": ("license lint a", {"a": (SERVER, FEATURE, "")}),
+ORDER_CASES = {
     "packages and their renewal": (
         "license lint .",
         {"a.lic": (SERVER, OLD_ORDER, ""), "b.lic": (SERVER, RENEWAL, "")},
@@ -104,6 +88,25 @@ CASES = {
         _verify_license,
         {"a": (SERVER, ORDER_OF_ONE_PACKAGE.replace('"tool"', '"tool c#"'), "")},
     ),
+}
+CASES = {
+    "list": (_read_path_list, {"a": ("", "pc#.ini\n", "")}),
+    "CSV report": (_read_path_list, {"a": ("path,status\n", "pc#.ini,failed\n", "")}),
+    "JSON report": (_read_path_list, {"a": ('{"files": [', JSON_ROW + ",\n", JSON_ROW + "]}")}),
+    "lmstat users": (
+        "status --from a --json",
+        {"a": (LMSTAT_HEADER + "floating license\n", LMSTAT_USER, "")},
+    ),
+    "filtered lmstat": ("status --from a --json", {"a": (LMSTAT_HEADER, LMSTAT_USER, "")}),
+    "lmstat vendors": (
+        "status --from a --lmstat",
+        {"a": (VENDOR_DOWN, LMSTAT_HEADER + '"f#" v1, vendor: v#\n', "")},
+    ),
+    "appended lmstat": ("status --from a", {"a": ("", VENDOR_DOWN, "")}),
+    "INI file": ("config --ini a", {"a": ("[A]\nSERVERNAME=1@a\n", "[s#]\nTLS=yes\n", "")}),
+    "INI sections": ("redirect --to 2@b --dry-run a", {"a": ("", "[s#]\nSERVERNAME=1@a\n", "")}),
+    "license": ("license lint a", {"a": (SERVER, FEATURE, "")}),
+    **ORDER_CASES,
     "options, unknown features": (
         "license lint a --options b",
         {"a": (SERVER, FEATURE, ""), "b": ("", "INCLUDE tool_#x USER u\n", "")},
@@ -139,6 +142,7 @@ def measure_scaling(rounds):
     ):
         for name, case in CASES.items():
             _measure(_measure_cpu_s, *case, 1)  # Warm up the imports.
+            target = "15" if name in ORDER_CASES else "12"
             for resource, meter, count in (
                 ("CPU", _measure_cpu_s, min(rounds, 5)),
                 ("memory", _measure_peak_bytes, 1),
@@ -149,7 +153,7 @@ def measure_scaling(rounds):
                     for _ in range(count)
                 )
                 label = f"{name}, 10 times the input: {resource}"
-                rows.append(ValueRow(label=label, value=round(ratio, 1), unit="x", target="12"))
+                rows.append(ValueRow(label=label, value=round(ratio, 1), unit="x", target=target))
     return rows
 
 

@@ -14,6 +14,8 @@ Module map:
                       overlapping_orders (several orders for one feature)
     finding problems  validation (all errors and warnings in a server's files),
                       enforcement (keywords that the servers do not enforce),
+                      inactive_lines (why a line is not served), date_checks (expiry and START),
+                      expiry_advice (what to do about seats that expire),
                       replaced_license (which of several conflicting licenses to keep)
     node-locked       local (which lines need no server), local_merge (adding a license to a file)
     machine identity  machine (host IDs of the network adapters), computer (the computer ID),

@@ -13,12 +13,18 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
+from palclient.licenses.enforcement import find_unserved_lines
 from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.packages import FeatureEntitlement, PackageIndex, iter_entitlements
 from palclient.licenses.file.signing import parse_sign_value
 from palclient.licenses.versions import version_key
 from palclient.text.pacing import paced
+
+
+def can_be_served(packages: PackageIndex, line: FeatureLine) -> bool:
+    """Return whether a server would serve this line if it were the feature's only one."""
+    return not any(find_unserved_lines(packages.isolate(line)))
 
 
 def select_overlapping_orders(
@@ -124,21 +130,34 @@ def count_licensed_seats(
     normally add up, but FEATURE lines with the same name share one pool, the size of
     the largest line: lines for 10 and 2 seats provide 10.
     """
-    duplicate_line_names = map_overlapping_orders(served)
-    seats = Counter[str]()
-    # Counts for duplicate lines, keyed by (feature, name of the feature or package on the line).
-    included_totals = Counter[tuple[str, str]]()
-    seats_per_line = defaultdict[tuple[str, str], Counter[int]](Counter)
-    for entitlement in iter_entitlements(served):
-        count = entitlement.count if include(entitlement) else 0
-        line_number = entitlement.line.line
-        if line_name := duplicate_line_names.get(line_number):
-            included_totals[entitlement.name, line_name] += count
-            seats_per_line[entitlement.name, line_name][line_number] += entitlement.count
-        else:
-            seats[entitlement.name] += count
-    for (feature, line_name), total in included_totals.items():
-        # The pool's size is set by all of its lines, even those that ``include`` rejects.
-        pool_size = max(seats_per_line[feature, line_name].values())
-        seats[feature] += min(total, pool_size)
-    return seats
+    counter = SeatCounter(served)
+    return Counter({feature: counter.count(feature, include) for feature in counter.entitlements})
+
+
+class SeatCounter:
+    """Counts the seats of one feature at a time; see `count_licensed_seats`."""
+
+    def __init__(self, served: LicenseFile) -> None:
+        self._overlapping_names = map_overlapping_orders(served)
+        self.entitlements: dict[str, list[FeatureEntitlement]] = {}
+        for entitlement in iter_entitlements(served):
+            self.entitlements.setdefault(entitlement.name, []).append(entitlement)
+
+    def count(self, feature: str, include: Callable[[FeatureEntitlement], bool]) -> int:
+        """Return how many seats the feature's entitlements that ``include`` accepts provide."""
+        seats = 0
+        # Counts for overlapping lines, keyed by the name of the feature or package on the line.
+        included_totals = Counter[str]()
+        seats_per_line = defaultdict[str, Counter[int]](Counter)
+        for entitlement in self.entitlements.get(feature, ()):
+            count = entitlement.count if include(entitlement) else 0
+            line_number = entitlement.line.line
+            if line_name := self._overlapping_names.get(line_number):
+                included_totals[line_name] += count
+                seats_per_line[line_name][line_number] += entitlement.count
+            else:
+                seats += count
+        for line_name, total in included_totals.items():
+            # The pool's size is set by all of its lines, even those that ``include`` rejects.
+            seats += min(total, max(seats_per_line[line_name].values()))
+        return seats

@@ -81,11 +81,13 @@ class ValidationResult:
 
     Attributes:
         license: The joined files, with the lines that are served.
+        notes: Remarks that need no action, such as on a line that was renewed.
         unverified_reason: Why signatures were not checked; empty if they were.
     """
 
     license: LicenseFile
     findings: tuple[FileDiagnostic, ...]
+    notes: tuple[FileDiagnostic, ...] = ()
     unverified_reason: str = ""
 
     @property
@@ -132,14 +134,18 @@ def validate_files(
     for line in joined.features:
         if line.line not in checked_numbers and not line.is_expired(today):
             _check_pools(packages.isolate(line), log)
-    problems = [*served.problems, *sorted_diagnostics(log), *check_license_enforced(served)]
+    unenforced = check_license_enforced(_drop_renewed_packages(served, joined))
+    problems = [*served.problems, *sorted_diagnostics(log), *unenforced]
     findings = locate_problems(served, problems)
     for file in licenses:
         findings = _report_email_encoding(file, findings)
     if options is not None:
         findings += validate_options(options, served, today)
     return ValidationResult(
-        license=served, findings=tuple(findings), unverified_reason=unverified_reason
+        license=served,
+        findings=tuple(findings),
+        notes=tuple(locate_problems(served, served.notes)),
+        unverified_reason=unverified_reason,
     )
 
 
@@ -176,6 +182,25 @@ def locate_problems(joined: LicenseFile, problems: Iterable[Diagnostic]) -> list
 
 def _get_position(problem: Diagnostic) -> tuple[int, int]:
     return problem.line, problem.column
+
+
+def _drop_renewed_packages(served: LicenseFile, joined: LicenseFile) -> LicenseFile:
+    """Remove the PACKAGE lines of inactive orders, if the active ones have their own."""
+    packages = PackageIndex(served)
+    served_numbers = {line.line for line in served.features}
+    renewed_names = {line.name for line in joined.features if line.line not in served_numbers}
+    used_numbers = set()
+    for line in served.features:
+        if package := packages.find_package(line):
+            used_numbers.add(package.line)
+        else:
+            renewed_names.discard(line.name)
+    remaining = (
+        package
+        for package in served.packages
+        if package.line in used_numbers or package.name not in renewed_names
+    )
+    return replace(served, packages=tuple(remaining))
 
 
 def _check_signatures(joined: LicenseFile, publisher: bytes | None, log: DiagnosticLog) -> None:

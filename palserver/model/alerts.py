@@ -6,12 +6,15 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from palclient.licenses.expiry_advice import ExpiryAdvisor
+from palclient.licenses.file.model import LicenseFile
 from palclient.text.source import REMOVE_TXT_ADVICE
 from palserver.model.license_lines import PoolLicenseLine, count_for_version, valid_spans
-from palserver.model.problems import format_utc
+from palserver.model.problems import format_utc, to_utc_datetime
 from palserver.model.timing import LONG_AGO
 
 MAX_NAMES_SHOWN = 3
+RENEWAL_ADVICE = "Install a new one, and run `palserver reread`."
 
 LinesByFeature = Mapping[str, Sequence[PoolLicenseLine]]
 """The license lines that provide each feature's seats."""
@@ -50,20 +53,30 @@ def license_alerts(
     *,
     warn_before_s: float,
     ignored_files: Sequence[str] = (),
+    advisor: ExpiryAdvisor | None = None,
+    disk_advisor: ExpiryAdvisor | None = None,
 ) -> Iterator[Alert]:
     """Yield one alert per near or past license expiry date, and one if no license is usable.
 
     ``upcoming`` maps future times to the license lines that take effect then. ``ignored_files``
     were skipped for their ``.txt`` extension, and are mentioned because one may be the renewal.
+    ``advisor`` knows the loaded orders, including those that are not served, and ``disk_advisor``
+    those that a reread would load.
     """
     expiring = _find_expiring_features(pools, upcoming or {}, wall_s, warn_before_s)
+    advisor = advisor or ExpiryAdvisor(LicenseFile())
+    today = to_utc_datetime(wall_s).date()
     for expiry_s, features in sorted(expiring.items()):
-        subject = f"A license for {abbreviate_names(features)}"
-        text = _expiry_alert("license", subject, expiry_s, wall_s).text
-        if ignored_files:
-            verb = "are" if len(ignored_files) > 1 else "is"
-            text += f" {abbreviate_names(ignored_files)} {verb} not read. {REMOVE_TXT_ADVICE}"
-        yield Alert(kind="license", text=text)
+        last_day = to_utc_datetime(expiry_s - 1).date()
+        for names, advice in advisor.advise(
+            features, last_day, today, RENEWAL_ADVICE, disk_advisor
+        ):
+            subject = f"A license for {abbreviate_names(names)}"
+            text = f"{_describe_expiry(subject, expiry_s, wall_s)} {advice}"
+            if ignored_files:
+                verb = "are" if len(ignored_files) > 1 else "is"
+                text += f" {abbreviate_names(ignored_files)} {verb} not read. {REMOVE_TXT_ADVICE}"
+            yield Alert(kind="license", text=text)
     has_expired = any(expiry_s <= wall_s for expiry_s in expiring)
     if not pools:
         text = "Cannot grant seats: the license has no usable lines. See the log for details."
@@ -114,11 +127,10 @@ def certificate_alerts(
 ) -> Iterator[Alert]:
     """Yield an alert if a certificate has expired or will expire soon."""
     if until_s <= wall_s + warn_before_s:
-        yield _expiry_alert("certificate", f"The {purpose} certificate", until_s, wall_s)
+        expiry = _describe_expiry(f"The {purpose} certificate", until_s, wall_s)
+        yield Alert(kind="certificate", text=f"{expiry} {RENEWAL_ADVICE}")
 
 
-def _expiry_alert(kind: str, subject: str, until_s: float, wall_s: float) -> Alert:
+def _describe_expiry(subject: str, until_s: float, wall_s: float) -> str:
     verb = "expires" if wall_s < until_s else "expired"
-    last_day = format_utc(until_s - 1)[:10]
-    text = f"{subject} {verb} on {last_day}. Install a new one, and run `palserver reread`."
-    return Alert(kind=kind, text=text)
+    return f"{subject} {verb} on {format_utc(until_s - 1)[:10]}."

@@ -15,7 +15,7 @@ from palclient.cli.license.arguments import parse_day, parse_public_key
 from palclient.cli.license.summary import get_today
 from palclient.cli.output import pluralize, print_json, print_message, print_result
 from palclient.errors import ConfigError
-from palclient.licenses.active_lines import check_expiring_lines, check_start_dates
+from palclient.licenses.date_checks import check_dates
 from palclient.licenses.file.checks import check_server_keys, check_servername
 from palclient.licenses.file.joining import OTHER_SERVERS, join_licenses
 from palclient.licenses.file.lexer import split_lines
@@ -96,11 +96,13 @@ def run(options: argparse.Namespace) -> int:
     problems = [problem for _, _, problem in results]
     counts = Counter(problem.severity for problem in problems)
     if options.json:
+        encoded = [encode_problem(path, problem) for path, _, problem in results]
         print_json(
             {
                 "errors": counts["error"],
                 "warnings": counts["warning"],
-                "problems": [encode_problem(path, problem) for path, _, problem in results],
+                "problems": [entry for entry in encoded if entry["severity"] != "note"],
+                "notes": [entry for entry in encoded if entry["severity"] == "note"],
             }
         )
     else:
@@ -201,15 +203,14 @@ def _check_licenses(
     if result.unverified_reason:
         print_message(f"Signatures were not checked. {result.unverified_reason}")
     joined = join_licenses(licenses, main)
-    problems = check_expiring_lines(joined, result.license, today, has_main=main is not None)
-    problems += check_start_dates(joined, today, has_main=main is not None)
+    problems = check_dates(joined, result.license, today, has_main=main is not None)
     if options.publisher_key:
         problems += check_server_keys(result.license)
     if options.ini:
         from palclient.formats.ini import read_ini
 
         problems += check_servername(result.license, read_ini(options.ini).servername())
-    return [*result.findings, *locate_problems(result.license, problems)]
+    return [*result.findings, *result.notes, *locate_problems(result.license, problems)]
 
 
 def _get_check_date(options: argparse.Namespace) -> date:

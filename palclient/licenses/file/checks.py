@@ -193,17 +193,12 @@ def reject_duplicate_lines(parsed: ParsedLicenseLines, log: DiagnosticLog) -> No
 
 
 def check_features(parsed: ParsedLicenseLines, log: DiagnosticLog) -> None:
-    """Report feature lines that are superseded, unsigned or missing a SERVER line."""
+    """Report feature lines that are unsigned or missing a SERVER line."""
     for logical_line, feature in parsed.features:
-        if feature is None:
+        if feature is None or feature.superseded_by:
             continue
         name_token = logical_line.tokens[1]
         name = format_excerpt(feature.name)
-        if feature.superseded_by:
-            message = f"{name} is superseded by line {feature.superseded_by}."
-            advice = "SUPERSEDE replaces lines with an earlier date, so this line has no effect."
-            log.warning(name_token, message, advice)
-            continue
         if not any(feature.attribute(keyword) for keyword in ("SIGN", "SIGN2", "AUTH", "KEY")):
             log.warning(name_token, f"{name} has no signature.", _UNSIGNED_ADVICE)
         if feature.count is not None and not parsed.servers:
@@ -263,6 +258,7 @@ def check_expiry(license_file: LicenseFile, today: date) -> tuple[Diagnostic, ..
             uncounted_by_name.setdefault(feature.name, []).append(feature)
         if feature.kind == "INCREMENT":
             increments_by_name.setdefault(feature.name, []).append(feature)
+    is_renewed: dict[object, bool] = {}
     for feature in features:
         if feature.expiry is None:
             continue
@@ -271,7 +267,13 @@ def check_expiry(license_file: LicenseFile, today: date) -> tuple[Diagnostic, ..
             continue
         if _has_node_locked_renewal(feature, uncounted_by_name.get(feature.name, []), today):
             continue
-        if _is_renewed_by_increments(feature, increments_by_name.get(feature.name, [])):
+        # INCREMENT lines with the same terms are assessed together, so do that only once.
+        terms = (feature.name, feature.version, feature.expiry)
+        group = terms if feature.kind == "INCREMENT" else feature.line
+        if group not in is_renewed:
+            increments = increments_by_name.get(feature.name, [])
+            is_renewed[group] = _is_renewed_by_increments(feature, increments)
+        if is_renewed[group]:
             continue
         status = "expired" if days_left < 0 else f"expires in {days_left} days,"
         message = f"{format_excerpt(feature.name)} {status} on {feature.expiry}."

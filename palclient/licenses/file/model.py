@@ -28,6 +28,7 @@ class LicenseFile:
             a server selects the lines to serve.
         pasted_packages: Pairs the number of a FEATURE line that was pasted below an earlier order
             with that of the PACKAGE line pasted with it. Also empty until then.
+        notes: Why lines are not served, if that needs no action. Also empty until then.
         wrong_format: The file's format, such as ``rtf``, if it has errors because it is not plain
             text.
     """
@@ -43,6 +44,7 @@ class LicenseFile:
     text: str = field(default="", repr=False, compare=False)
     parts: tuple[tuple[int, str | None], ...] = field(default=(), repr=False, compare=False)
     rivals: frozenset[int] = field(default=frozenset(), repr=False, compare=False)
+    notes: tuple[Diagnostic, ...] = field(default=(), repr=False, compare=False)
     pasted_packages: tuple[tuple[int, int], ...] = field(default=(), repr=False, compare=False)
     wrong_format: str = field(default="", repr=False, compare=False)
 

@@ -57,6 +57,11 @@ def get_start_date(line: FeatureLine) -> date:
     return parse_date(line.attribute("START") or "") or date.min
 
 
+def is_valid_on(line: FeatureLine, day: date) -> bool:
+    """Return whether a line has started and has not expired. It may still be superseded."""
+    return get_start_date(line) <= day and not line.is_expired(day)
+
+
 def _get_issue_date(line: FeatureLine) -> date:
     return line.issued or date.min
 

@@ -20,6 +20,7 @@ from palserver.config.changes.comparison import (
     FeatureCheckouts,
     compare_configs,
 )
+from palserver.config.changes.license_diff import list_new_subjects
 from palserver.config.split_brain.startup_gate import PreviousServerGroups, ServerStatus
 from palserver.model.addresses import matches_any_server
 from palserver.model.alerts import abbreviate_names
@@ -77,6 +78,7 @@ def assess_change(
         comparison = compare_configs(before, after, usage.held, wall_s)
         warnings += _warn_about_new_addresses(before, after, usage)
         warnings += _warn_about_tls_change(before, after, usage)
+        warnings += _warn_about_superseded_lines(before, after)
     warnings += [
         f"{server.node} previously served the same seats and is still running with a different"
         " license. If this server's license is correct, run `palserver service --uninstall` on"
@@ -172,4 +174,14 @@ def _warn_about_tls_change(
         yield (
             "Clients without TLS can no longer connect and will lose their seats. Enable"
             " allow-plain until all clients use TLS=yes."
+        )
+
+
+def _warn_about_superseded_lines(before: ConfigSummary, after: ConfigSummary) -> Iterator[str]:
+    """Warn about a new line that is already superseded, since it may be a purchase that is lost."""
+    if features := sorted(list_new_subjects(before.terms, after.superseded)):
+        yield (
+            f"A new license line for {abbreviate_names(features)} is already superseded by an order"
+            " with a later date, and has no effect once that order starts. If you purchased these"
+            " seats after that order, ask the publisher to issue them again with --like."
         )

@@ -12,6 +12,7 @@ from dataclasses import fields
 from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.server_lines import ServerLine, VendorLine
+from palclient.licenses.file.supersede import find_superseding_lines, get_start_date
 from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import escape_unprintable
 
@@ -50,6 +51,24 @@ def group_line_fields(license_file: LicenseFile) -> dict[str, list[LineFields]]:
     for subject, line in lines:
         groups.setdefault(subject, []).append(_extract_fields(line))
     return groups
+
+
+def group_superseded_fields(license_file: LicenseFile) -> dict[str, list[LineFields]]:
+    """Like `group_line_fields`, for the feature lines that SUPERSEDE ends before they expire."""
+    lines = tuple(
+        line
+        for line, newer in find_superseding_lines(license_file.features).items()
+        if not line.is_expired(get_start_date(newer))
+    )
+    return group_line_fields(LicenseFile(features=lines))
+
+
+def list_new_subjects(old: LinesBySubject, new: LinesBySubject) -> Iterator[str]:
+    """Yield the subjects for which ``new`` has a line that ``old`` lacks."""
+    for subject, lines in new.items():
+        known = {frozenset(line.items()) for line in old.get(subject, ())}
+        if any(frozenset(line.items()) not in known for line in lines):
+            yield subject
 
 
 def _extract_fields(line: FeatureLine | PackageLine | ServerLine | VendorLine) -> LineFields:

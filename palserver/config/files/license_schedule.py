@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, time
 
 from palclient.licenses.active_lines import depends_on_date, list_change_dates, select_active_lines
+from palclient.licenses.expiry_advice import ExpiryAdvisor
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.overlapping_orders import find_signers
 from palserver.config.files.license_sources import LicenseSources, utc_day
@@ -30,12 +31,14 @@ class LicenseSchedule:
         until_s: The end of that period, when the active lines must be selected again.
         upcoming_pools: Each feature's lines after each change within ``--warn-days``, by time.
         key_change_warnings: A warning for each of those changes that introduces a new signing key.
+        advisor: The source of advice for expiry warnings.
     """
 
     from_s: float = LONG_AGO
     until_s: float = NEVER
     upcoming_pools: Mapping[float, LinesByFeature] = field(default_factory=dict)
     key_change_warnings: Sequence[str] = ()
+    advisor: ExpiryAdvisor | None = field(default=None, compare=False)
 
     def covers(self, wall_s: float) -> bool:
         """Return whether this schedule, and the lines selected with it, apply at ``wall_s``."""
@@ -50,8 +53,9 @@ def build_license_schedule(
     The server uses the schedule to switch licenses on time, and to warn in advance.
     """
     merged = sources.merged_license
+    advisor = ExpiryAdvisor(merged)
     if not depends_on_date(merged):
-        return LicenseSchedule()
+        return LicenseSchedule(advisor=advisor)
     change_times = [
         datetime.combine(day, time(), UTC).timestamp() for day in list_change_dates(merged)
     ]
@@ -67,6 +71,7 @@ def build_license_schedule(
         until_s=min((time_s for time_s in rebuild_times if time_s > wall_s), default=NEVER),
         upcoming_pools={change_s: build_pool_lines(lines) for change_s, lines in upcoming.items()},
         key_change_warnings=tuple(_warn_about_key_changes(active, upcoming)),
+        advisor=advisor,
     )
 
 

@@ -86,11 +86,11 @@ def test_duplicate_line_with_flexnet_signature_is_dropped():
     assert len(validate_texts(text, text).license.features) == 1
 
 
-def test_second_feature_line_in_same_file_is_ignored():
+def test_second_feature_line_in_same_file_adds_no_seats():
     second_license = make_signed_license(KEY, HEADER, "FEATURE CAM acme 1.0 permanent 3")
     result = validate_texts(FIVE_SEAT_LICENSE + second_license.removeprefix(HEADER))
     assert count_seats(result) == {"CAM": 5}
-    assert "ask the publisher for INCREMENT lines" in format_findings(result)
+    assert "ask the publisher for INCREMENT lines" in result.notes[0].text
 
 
 @pytest.mark.parametrize(
@@ -111,7 +111,8 @@ def test_active_feature_line_with_latest_expiry_wins_across_files(terms, today, 
         today=today,
     )
     assert count_seats(result) == {"CAM": expected_seats}
-    (finding,) = result.findings
+    assert result.findings == ()
+    (finding,) = result.notes
     winner, loser = ("a", "b") if expected_seats == 5 else ("b", "a")
     assert finding.path == loser
     assert finding.problem.line == 3
@@ -124,7 +125,7 @@ def test_supersede_applies_across_files():
     )
     result = validate_texts(FIVE_SEAT_LICENSE, TWO_SEAT_ADD_ON, superseding_license)
     assert count_seats(result) == {"CAM": 4}
-    assert "b, line 3: CAM is superseded by line 3 of c." in format_findings(result)
+    assert "b, line 3: CAM is superseded by line 3 of c." in str(result.notes[1])
 
 
 def test_package_applies_to_feature_in_other_file():

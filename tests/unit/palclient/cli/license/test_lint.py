@@ -279,11 +279,12 @@ START_WARNING = "{} cannot be used until 2040-07-01."
 
 
 def lint_start_dates(license_command, files, on="2040-06-15"):
-    """Lint a file for each list of lines, and return (path, line, message) of start warnings."""
+    """Lint a file for each list of lines, and return (path, line, message) about starts."""
     for index, lines in enumerate(files):
         text = "".join(f"{line} SIGN=0123ABCD\n" for line in lines)
         Path(f"{index}.lic").write_text(SERVER_HEADER + text)
-    problems = json.loads(license_command(f"lint . --on {on} --json").out)["problems"]
+    report = json.loads(license_command(f"lint . --on {on} --json").out)
+    problems = [*report["problems"], *report["notes"]]
     return [
         (problem["path"], problem["line"], problem["message"])
         for problem in problems
@@ -321,7 +322,9 @@ def lint_start_dates(license_command, files, on="2040-06-15"):
         ),
     ],
 )
-def test_lint_warns_if_only_unexpired_lines_start_later(license_command, files, path, line, names):
+def test_lint_reports_if_only_unexpired_lines_start_later(
+    license_command, files, path, line, names
+):
     assert lint_start_dates(license_command, files) == [(path, line, START_WARNING.format(names))]
     assert lint_start_dates(license_command, files, on="2040-07-01") == []
 

@@ -55,10 +55,10 @@ def test_supersede_does_not_affect_other_vendor() -> None:
     ) == [1, 2]
 
 
-def test_superseded_line_gets_no_extra_expiry_warning() -> None:
+def test_superseded_line_gets_no_warning() -> None:
     text = (
         f"{HEADER}FEATURE f palisade 1.0 1-jan-2009 5 ISSUED=1-jan-2008 {SIGN}\n"
         f"FEATURE f palisade 1.0 permanent 5 SUPERSEDE ISSUED=1-jan-2009 {SIGN}\n"
     )
-    assert list_diagnostics(text) == ["5:9 warning: f is superseded by line 6."]
+    assert list_diagnostics(text) == []
     assert check_expiry(parse_license(text), date(2030, 1, 1)) == ()

@@ -64,7 +64,7 @@ def test_preloaded_license_renewal_takes_effect_at_midnight(server, renewal):
     assert "expires on 2030-03-01" in poll_warnings(server.start())
 
     write_license(server, "new", renewal)
-    assert "starts on 2030-03-02" in str(server.run(server.admin.reread())["warnings"])
+    assert "starts on 2030-03-02" in str(server.run(server.admin.reread())["notes"])
     assert poll_warnings(server) == ""
     assert server.checkout("a") == 201
 

@@ -318,7 +318,7 @@ def test_reread_and_lint_report_combined_seats_of_two_orders(server, capsys):
 
     # Both commands explain the limit, and check the options against it.
     assert cli.main(["license", "lint", str(server.license.parent), "--on", "2030-03-01"]) == 0
-    for output in (capsys.readouterr().out, " ".join(result["warnings"])):
+    for output in (capsys.readouterr().out, " ".join(result["warnings"] + result["notes"])):
         assert "limit is 10, of which up to 2 can come from this line (version 2.0" in output
         assert "11 seats of F are reserved, but only 10 exist" in output
         assert "VERSION= is not enforced" in output
