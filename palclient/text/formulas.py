@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 
-# Spreadsheets run such a cell as a formula, unless it is prefixed with a quote. In many locales, a
-# semicolon starts a new cell. The last four characters are the full-width forms.
-_FORMULA = re.compile(r"(^|;)(?=[\s']*[=+\-@\t\r\n\uff1d\uff0b\uff0d\uff20])")
+# Spreadsheets run such a cell as a formula, unless it is prefixed with a quote. Many locales split
+# at semicolons. There, the double quotes around our cells protect neither a semicolon nor a line
+# break, and those within a cell may be dropped. The last four characters are the full-width forms.
+_FORMULA = re.compile(r"(^|[;\n]|\r(?!\n))(?=[\s'\"]*?[=+\-@\t\r\n\uff1d\uff0b\uff0d\uff20])")
 _ESCAPED_FORMULA = re.compile(_FORMULA.pattern.replace("(?=", "'(?="))
 
 
