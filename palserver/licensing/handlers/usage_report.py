@@ -27,6 +27,13 @@ from palserver.model.seats import SeatGrant, SeatRecord, SeatTable
 MAX_PAGE_ENTRIES = 500
 """The page size. Building a page blocks other requests, and this limits that to about 10 ms."""
 
+MAX_PAGE_RESERVATIONS = 2_000
+"""A page with this many reservations takes no further pool.
+
+A RESERVE line for a suite is listed under every component. Reservations have their own limit,
+because each page of a pool repeats them, and they must leave room for its holders.
+"""
+
 MAX_CACHED_ENTRIES = 10 * MAX_PAGE_ENTRIES
 """Holder entries are cached because monitoring tools request the report repeatedly."""
 
@@ -81,8 +88,10 @@ class UsageReportBuilder:
             }
         pagination: dict[str, object] = {}
         budget: float = MAX_PAGE_ENTRIES
+        reservation_count = 0
         for cursor, feature, section, entry in self._iter_entries(after or 0, now):
-            if budget <= 0 and section != "queue":  # A queue is never split across pages.
+            is_full = budget <= 0 or (not section and reservation_count >= MAX_PAGE_RESERVATIONS)
+            if is_full and section != "queue":  # A queue is never split across pages.
                 pagination["next"] = cursor
                 break
             if entry is None:  # An additional seat of a checkout that is already listed.
@@ -91,6 +100,7 @@ class UsageReportBuilder:
             pool = pools.get(feature)
             if pool is None:
                 pool = pools[feature] = self._summarize_pool(feature, now)
+                reservation_count += len(pool["reservations"])
             if section:
                 pool[section].append(entry)
             # A pool's header also counts toward the page size, but only when paginating.

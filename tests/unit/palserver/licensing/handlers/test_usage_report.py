@@ -177,6 +177,15 @@ def test_unused_features_count_toward_page_size(monkeypatch):
     assert request_all_pages(master) == [{"A": [], "B": []}, {"C": []}]
 
 
+def test_many_reservations_end_page_without_crowding_out_holders(monkeypatch):
+    monkeypatch.setattr(usage_report, "MAX_PAGE_RESERVATIONS", 2)
+    options = "RESERVE 1 A USER x\nRESERVE 1 A USER y\nRESERVE 1 B USER x"
+    master = DispatcherHarness(THREE_FEATURES.replace("permanent 3", "permanent 4"), options)
+    for checkout_id in ("first", "second"):
+        master.checkout(checkout_id, feature="A")
+    assert request_all_pages(master) == [{"A": ["first", "second"]}, {"B": [], "C": []}]
+
+
 def test_queue_stays_on_one_page_even_if_page_is_full(monkeypatch):
     """The feature's header and its holder already fill the first page."""
     monkeypatch.setattr(usage_report, "MAX_PAGE_ENTRIES", 2)
