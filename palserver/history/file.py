@@ -25,7 +25,7 @@ HOSTS_FILE = "hosts.db"
 SCHEMA_VERSION = 1
 
 RETENTION = timedelta(days=400)
-"""One year, plus time to negotiate the license renewal."""
+"""One year, plus time to negotiate the license renewal. As many recorded days are kept, too."""
 
 MAX_UNWRITTEN_ROWS = 20_000
 """How many rows are buffered while the disk is full. The oldest are dropped."""
@@ -57,6 +57,16 @@ UNION ALL
 SELECT max(day), feature, user, max(peak), 0, sum(seat_s), sum(checkouts), sum(denials),
     sum(no_seat), sum(queued)
 FROM days WHERE day BETWEEN :since AND :until AND user != :all GROUP BY feature, user
+"""
+
+# Seeks from day to day, whereas DISTINCT would scan every row.
+_NEWEST_DAYS_SQL = """
+WITH RECURSIVE newest(day) AS (
+    SELECT max(day) FROM days
+    UNION ALL
+    SELECT (SELECT max(day) FROM days WHERE day < newest.day) FROM newest WHERE day NOT NULL
+)
+SELECT day FROM newest WHERE day NOT NULL LIMIT ?
 """
 
 # Moving a database that is open, or without its write-ahead log, loses usage.
@@ -98,8 +108,7 @@ class HistoryDatabase:
         try:
             with self._db or self._open() as db:
                 db.executemany(_UPSERT_SQL, rows)
-                cutoff = local_day(wall_s) - RETENTION
-                db.execute("DELETE FROM days WHERE day < ?", (cutoff.isoformat(),))
+                _delete_expired_days(db, local_day(wall_s))
             self._unwritten = []
             self.on_add(min(row.day for row in rows))
         except (OSError, sqlite3.Error) as error:
@@ -167,6 +176,21 @@ def read_first_day(path: Path) -> str:
     with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as db:
         return str(db.execute("SELECT min(day) FROM days").fetchone()[0] or "")
     return ""
+
+
+def _delete_expired_days(db: sqlite3.Connection, today: date) -> None:
+    """Delete the days past `RETENTION`, but keep as many recorded days in case the clock is ahead.
+
+    A day that follows a gap may itself come from a wrong clock, so it displaces no other day.
+    """
+    cutoff = (today - RETENTION).isoformat()
+    if not db.execute("SELECT 1 FROM days WHERE day < ? LIMIT 1", [cutoff]).fetchone():
+        return
+    yesterday = (today - timedelta(days=1)).isoformat()
+    follows_gap = not db.execute("SELECT 1 FROM days WHERE day = ?", [yesterday]).fetchone()
+    kept_count = RETENTION.days + (2 if follows_gap else 1)
+    (oldest_kept,) = db.execute(_NEWEST_DAYS_SQL, [kept_count]).fetchall()[-1]
+    db.execute("DELETE FROM days WHERE day < ?", [min(cutoff, oldest_kept)])
 
 
 class _NewerSchemaError(sqlite3.DatabaseError):

@@ -2,7 +2,7 @@
 
 import sqlite3
 from contextlib import closing
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
 from unittest.mock import Mock
 
 import pytest
@@ -101,10 +101,28 @@ def test_id_survives_restart_but_not_replacement_of_file(database, tmp_path):
     assert restarted.id != database.id
 
 
+def add_days(database, offsets, clock_offset_days=0):
+    """Record the days at these offsets from today, and return the offset of the first one left."""
+    today = local_day(NOW_S)
+    rows = [make_row(str(today + timedelta(offset))) for offset in offsets]
+    database.add(rows, NOW_S + timedelta(clock_offset_days).total_seconds())
+    return (date.fromisoformat(read_first_day(database.path)) - today).days
+
+
 def test_write_deletes_only_days_past_retention(database):
-    first_day = local_day(NOW_S) - RETENTION
-    database.add([make_row(str(first_day + timedelta(days))) for days in (-1, 0, 1)], NOW_S)
-    assert read_first_day(database.path) == str(first_day)
+    assert add_days(database, range(-450, 1)) == -RETENTION.days
+
+
+@pytest.mark.parametrize("days_ahead", [2, 45, 3650])
+def test_start_with_clock_ahead_deletes_nothing(database, days_ahead):
+    add_days(database, range(-400, 1))
+    assert add_days(database, [days_ahead], days_ahead) == -400
+    # Once the clock is corrected, the future day does not shorten the history either.
+    assert add_days(database, [0]) == -400
+
+
+def test_rarely_used_server_keeps_newest_recorded_days(database):
+    assert add_days(database, range(-1000, 1, 2)) == -802
 
 
 def test_missing_or_empty_file_has_no_first_day(database):

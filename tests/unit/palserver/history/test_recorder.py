@@ -4,7 +4,7 @@ import asyncio
 from contextlib import closing, suppress
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -170,17 +170,17 @@ def test_accepted_clock_jump_changes_date_but_not_duration(
     assert days == {str(local_day(start_s)): 10, str(local_day(start_s + jump_s)): 5}
 
 
-def test_old_usage_is_deleted_by_elapsed_time_but_not_by_clock_jump(
-    recorder, monitor, virtual_clock
-):
+def test_usage_expires_by_elapsed_time_but_not_by_clock_jump(recorder, monitor, virtual_clock):
+    start_s = monitor.local.wall_s
     long_time_s = 2 * RETENTION.total_seconds()
-    monitor.update(monitor.local.wall_s + long_time_s, virtual_clock.now_s)
-    recorder.accrue_time({"F": 5})
-    assert flush_and_sum(recorder, "limit") == {ALL_USERS: 5}
-
-    virtual_clock.now_s += long_time_s
-    recorder.accrue_time({"F": 2})
-    assert flush_and_sum(recorder, "limit") == {ALL_USERS: 2}
+    monitor.update(start_s + long_time_s, virtual_clock.now_s)
+    with patch.object(recorder.user_history, "add") as add:
+        for elapsed_s in (0, long_time_s):
+            virtual_clock.now_s += elapsed_s
+            recorder.accrue_time({"F": 5})
+            asyncio.run(recorder.flush())
+            _rows, wall_s = add.call_args.args
+            assert wall_s == pytest.approx(start_s + elapsed_s, abs=1)
 
 
 @pytest.mark.parametrize("file_name", [HISTORY_FILE, HOSTS_FILE])
