@@ -68,7 +68,10 @@ AREAS = {
             "palclient/licenses/overlapping_orders.py",
             "palclient/licenses/file/packages.py",
             "palclient/licenses/file/supersede.py",
+            "palclient/licenses/options/name_forms.py",
             "palclient/licenses/options/names.py",
+            "palclient/licenses/options/networks.py",
+            "palclient/licenses/options/selection.py",
         ],
         [
             "tests/unit/palclient/licenses",
