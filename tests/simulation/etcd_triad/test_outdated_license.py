@@ -367,3 +367,23 @@ def test_master_stays_when_peers_switch_to_renewal_first(triad):
     with patch.object(triad.primary.node, "tick", AsyncMock()):
         triad.advance(8)
     assert triad.new_masters == []
+
+
+@pytest.mark.parametrize("copied_before_s", [9, 1.5])
+def test_master_stays_when_copied_renewal_applies_on_peers_first(triad, copied_before_s):
+    """The later copy is still being checked when the master's license expires."""
+    restart_with_license_that_ends_today(triad, "")
+    for server in triad.history.nodes:
+        server.loop.start(server.admin.renewal.watch())
+    set_clocks_before_midnight(triad, 10, 5, 5)
+    holder = add_holder(triad)
+    triad.advance(0.5)
+    for server in triad.secondary, triad.tertiary:
+        server.install_license(license_text(triad))
+    triad.advance(MIDNIGHT_S - copied_before_s - triad.primary.wall_s())
+    triad.primary.install_license(license_text(triad))
+    triad.advance(15)
+    assert triad.new_masters == []
+    assert triad.states() == HEALTHY_STATES
+    assert triad.checkout(triad.add_client())
+    assert holder.valid_seats() == 1

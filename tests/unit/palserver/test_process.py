@@ -34,6 +34,7 @@ from palserver.history.usage_counter import local_day
 from palserver.model.requests import Checkout, ClientCall
 from palserver.node import name_retention
 from palserver.node.admin_commands import AdminCommandHandler
+from palserver.node.automatic_renewal import AutomaticRenewal
 from palserver.node.node import LicenseServerNode
 from palserver.process import _new_loop
 from palserver.state_dir.admin_channel import send_command
@@ -331,6 +332,7 @@ def test_server_runs_background_jobs_and_closes_web_server(server, monkeypatch):
     methods = {
         LicenseServerNode: ["tick_forever", "publish_health"],
         AdminCommandHandler: ["sync_peers", "sync_server_keys", "watch_files"],
+        AutomaticRenewal: ["watch"],
         EventLog: ["flush_periodically"],
         WebServer: ["serve", "close"],
     }
