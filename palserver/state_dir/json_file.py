@@ -38,7 +38,7 @@ def write_json(path: Path, data: Mapping[str, object], *, flush: bool = True) ->
     temp_path = path.with_name(f"{path.name}.{secrets.token_hex(4)}")
     try:
         with open(temp_path, "x", encoding="ascii", opener=open_private) as file:
-            json.dump(data, file)
+            file.write(json.dumps(data))  # Many times faster than json.dump.
             if flush:
                 file.flush()
                 os.fsync(file.fileno())
