@@ -10,14 +10,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from palclient.errors import PalError
 from palclient.licenses.options.reader import OptionsFile
 from palserver import clock
 from palserver.background import run_in_background
 from palserver.config.changes.comparison import ConfigSummary, summarize_checkouts
-from palserver.config.changes.impact import ClientUsage, assess_change
+from palserver.config.changes.impact import ChangeImpact, ClientUsage, assess_change
 from palserver.config.files.fingerprint import fingerprint_licenses
 from palserver.config.files.license_paths import save_license_paths
 from palserver.config.files.loader import LoadedConfigFiles, format_public_error, reload_licenses
@@ -47,7 +47,7 @@ MAX_UNDECIDED_S = 30.0
 log = logging.getLogger("palserver")
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class _Decision:
     """What to do on one day about the license files on disk.
 
@@ -140,7 +140,7 @@ class AutomaticRenewal:
         features = [name for name in lines if not has_valid_line({name: lines[name]}, wall_s)]
         decision = _Decision(features=features, renewal=previous.renewal if previous else None)
         if features:
-            await self._assess(decision, active, wall_s)
+            decision = await self._assess(decision, active, wall_s)
         if not await self._detect_changes():
             self._decisions[day] = decision
 
@@ -151,42 +151,46 @@ class AutomaticRenewal:
             return PreparedFiles(files, self._monitor.active_config)
         return self._node.license_switch.find_prepared(files, wall_s)
 
-    async def _assess(self, decision: _Decision, active: PreparedFiles, wall_s: float) -> None:
-        """Fill in ``decision`` from the files on disk, and the seats that are held now."""
+    async def _assess(self, decision: _Decision, active: PreparedFiles, wall_s: float) -> _Decision:
+        """Complete ``decision`` from the files on disk, and the seats that are held now."""
         try:
-            decision.renewal = decision.renewal or await run_in_background(
+            renewal = decision.renewal or await run_in_background(
                 _load_renewal, active.files, wall_s
             )
-            if decision.renewal is None:
-                return
-            await self._compare(decision, active, decision.renewal, wall_s)
+            if renewal is None:
+                return decision
+            impact = await self._predict_impact(active, renewal, wall_s)
         except PalError as error:
-            decision.obstacle = format_public_error(error, active.files.settings)
+            obstacle = format_public_error(error, active.files.settings)
         except Exception as error:  # noqa: BLE001 - a malformed file must not end the server
             self._errors.report("reading a renewal", error)
-            decision.obstacle = "They cannot be read. See the server's log."
-        interval_s = REVIEW_INTERVAL_S if decision.renewal else RETRY_INTERVAL_S
-        decision.review_at = clock.elapsed_s() + interval_s
+            obstacle = "They cannot be read. See the server's log."
+        else:
+            return replace(
+                decision,
+                renewal=renewal,
+                obstacle=_find_obstacle(decision.features, renewal, impact, wall_s),
+                changes=impact.changes,
+                review_at=clock.elapsed_s() + REVIEW_INTERVAL_S,
+            )
+        return replace(decision, obstacle=obstacle, review_at=clock.elapsed_s() + RETRY_INTERVAL_S)
 
-    async def _compare(
-        self, decision: _Decision, active: PreparedFiles, renewal: PreparedFiles, wall_s: float
-    ) -> None:
-        if not any(renewal.summary.valid_lines(name, wall_s) for name in decision.features):
-            decision.obstacle = "They have no valid line either."
-            return
-        if not _allows_automatic_reread(active.files.options):
-            decision.obstacle = "The options file has AUTOMATIC_REREAD OFF."
-            return
+    async def _predict_impact(
+        self, active: PreparedFiles, renewal: PreparedFiles, wall_s: float
+    ) -> ChangeImpact:
         held = await run_in_background(summarize_checkouts, list(self._node.held_checkouts()))
-        # Clients can read the obstacle, so it must not name holders.
+        now_s = self._node.license_time_s()
+        dropped = {checkouts.feature for checkouts in held} - renewal.files.lines.keys()
+        if dropped and now_s < wall_s:
+            # A reread today needs no --force for a drop that only starts at midnight.
+            today = await run_in_background(renewal.files.as_of, now_s)
+            scheduled = dropped & today.lines.keys()
+            held = [checkouts for checkouts in held if checkouts.feature not in scheduled]
+        # Clients can read the problems in the status, so they must not name holders.
         usage = ClientUsage([checkouts._replace(checkouts=0, holders=()) for checkouts in held])
-        impact = await run_in_background(
+        return await run_in_background(
             assess_change, active.summary, renewal.summary, usage, PreviousServerGroups(), wall_s
         )
-        decision.changes = impact.changes
-        if impact.problems:
-            problem = strip_directories(impact.problems[0], active.files.settings)
-            decision.obstacle = f"They need `palserver reread --force`. {problem}"
 
     def _find_decision(self, wall_s: float) -> _Decision | None:
         is_current = self._node.files.sources is self._sources
@@ -209,7 +213,8 @@ class AutomaticRenewal:
         try:
             self._license_lock.acquire(files.license, files.server)
         except PalError as error:
-            decision.obstacle = format_public_error(error, node.settings)
+            obstacle = format_public_error(error, node.settings)
+            self._decisions[to_day_number(wall_s)] = replace(decision, obstacle=obstacle)
             return
         names = abbreviate_names(decision.features)
         reason = f"The license files were reread automatically, because {names} had no valid line."
@@ -225,6 +230,20 @@ class AutomaticRenewal:
 def _load_renewal(active: LoadedConfigFiles, wall_s: float) -> PreparedFiles | None:
     files = reload_licenses(active, wall_s)
     return PreparedFiles(files, ConfigSummary.from_files(files)) if files else None
+
+
+def _find_obstacle(
+    features: Sequence[str], renewal: PreparedFiles, impact: ChangeImpact, wall_s: float
+) -> str:
+    """Return why usable files must not renew ``features`` automatically, or "" if they may."""
+    if not any(renewal.summary.valid_lines(name, wall_s) for name in features):
+        return "They have no valid line either."
+    if not _allows_automatic_reread(renewal.files.options):
+        return "The options file has AUTOMATIC_REREAD OFF."
+    if impact.problems:
+        problem = strip_directories(impact.problems[0], renewal.files.settings)
+        return f"They need `palserver reread --force`. {problem}"
+    return ""
 
 
 def _allows_automatic_reread(options: OptionsFile | None) -> bool:

@@ -182,6 +182,19 @@ def test_renewal_that_needs_force_waits_until_seat_is_released(server):
     assert explain_wait(server) == ""
 
 
+@pytest.mark.parametrize("starts, features", [("2-mar", {"G": 3}), ("1-mar", {"F": 2, "G": 1})])
+def test_drop_of_held_feature_blocks_renewal_only_if_reread_needs_force(server, starts, features):
+    start(server, f"{UNTIL_TODAY} ISSUED=1-jan-2030", "G 1.0 1-mar-2030 1 ISSUED=1-jan-2030")
+    server.checkout("held")
+    terms = f'START={starts}-2030 ISSUED=1-mar-2030 SUPERSEDE="F G"'
+    write_license(server, "new", f"G 1.0 1-mar-2031 3 {terms}")
+    settle(server)
+    needs_force = server.run(server.admin.reread(preview=True))["needs_force"]
+    assert needs_force is ("F" in features)
+    server.advance(DAY_S)
+    assert server.node.files.features == features
+
+
 def test_automatic_reread_off_leaves_renewal_to_reread(server):
     server.options.write_text("AUTOMATIC_REREAD off\n")
     start(server, UNTIL_TODAY)
