@@ -16,7 +16,7 @@ from palclient.errors import PalError
 from palclient.licenses.options.reader import OptionsFile
 from palserver import clock
 from palserver.background import run_in_background
-from palserver.config.changes.comparison import ConfigSummary, summarize_checkouts
+from palserver.config.changes.comparison import ConfigSummary, get_public_text, summarize_checkouts
 from palserver.config.changes.impact import ChangeImpact, ClientUsage, assess_change
 from palserver.config.files.fingerprint import fingerprint_licenses
 from palserver.config.files.license_paths import save_license_paths
@@ -241,7 +241,7 @@ def _find_obstacle(
     if not _allows_automatic_reread(renewal.files.options):
         return "The options file has AUTOMATIC_REREAD OFF."
     if impact.problems:
-        problem = strip_directories(impact.problems[0], renewal.files.settings)
+        problem = strip_directories(get_public_text(impact.problems[0]), renewal.files.settings)
         return f"They need `palserver reread --force`. {problem}"
     return ""
 

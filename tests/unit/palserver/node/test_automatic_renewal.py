@@ -195,6 +195,17 @@ def test_drop_of_held_feature_blocks_renewal_only_if_reread_needs_force(server, 
     assert server.node.files.features == features
 
 
+def test_renewal_that_voids_rule_waits_without_quoting_it(server):
+    server.options.write_text("INCLUDE F:VERSION=1.0 USER ann\n")
+    start(server, UNTIL_TODAY)
+    write_license(server, "old", "F 2.0 permanent 1")
+    settle(server, DAY_S)
+    assert f"A rule in line 1 of {server.options.name} would have no effect." in explain_wait(
+        server
+    )
+    assert "1.0" not in explain_wait(server)
+
+
 def test_automatic_reread_off_leaves_renewal_to_reread(server):
     server.options.write_text("AUTOMATIC_REREAD off\n")
     start(server, UNTIL_TODAY)
