@@ -103,6 +103,8 @@ def test_reread_rejects_damaged_file(server, damage, force):
     DAMAGES[damage](server.options)
     with pytest.raises(ConfigError, match=server.options.name):
         reread(server, force=force)
+    (warning,) = server.warnings("files")
+    assert KEPT in warning
     assert is_eve_excluded(server)
 
 
