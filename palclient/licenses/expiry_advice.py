@@ -6,7 +6,6 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from datetime import date
-from pathlib import PurePath
 
 from palclient.licenses.file.feature_lines import FeatureLine
 from palclient.licenses.file.model import LicenseFile
@@ -134,9 +133,8 @@ class ExpiryAdvisor:
         """Name the files of the features' ended lines, without directories: clients can read it."""
         targets: dict[str, None] = {}
         for line in (line for feature in features for line in self._lines.get(feature, ())):
-            path, _ = self._license.locate(line.line)
-            if path and self._last_day(line) < today:
-                name = PurePath(path).name
+            name = self._license.get_file_name(line.line)
+            if name and self._last_day(line) < today:
                 is_needed = self._needed_until[self._license.file_of(line.line)] >= today
                 targets[f"its expired lines in {name}" if is_needed else name] = None
         if not targets:

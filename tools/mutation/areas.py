@@ -65,6 +65,9 @@ AREAS = {
     "lines": Area(
         [
             "palclient/licenses/active_lines.py",
+            "palclient/licenses/date_checks.py",
+            "palclient/licenses/expiry_advice.py",
+            "palclient/licenses/inactive_lines.py",
             "palclient/licenses/overlapping_orders.py",
             "palclient/licenses/file/packages.py",
             "palclient/licenses/file/supersede.py",

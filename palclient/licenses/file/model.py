@@ -75,6 +75,11 @@ class LicenseFile:
         first_line, path = self.parts[preceding_count - 1] if preceding_count else (1, self.path)
         return path, line - first_line + 1
 
+    def get_file_name(self, line: int) -> str:
+        """Return the name of the file that contains ``line``, without directories, or ""."""
+        path, _ = self.locate(line)
+        return (path or "").replace("\\", "/").rpartition("/")[2]
+
     def file_of(self, line: int) -> int:
         """Return an identifier for the joined file that contains ``line``.
 

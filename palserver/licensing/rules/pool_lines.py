@@ -7,7 +7,6 @@ them without the restriction. Strict mode also keeps server directories out of d
 
 from __future__ import annotations
 
-import re
 from dataclasses import replace
 from datetime import UTC, date, datetime
 
@@ -103,7 +102,7 @@ def _format_location(license_file: LicenseFile, line_number: int, *, strict: boo
     """
     path, line = license_file.locate(line_number)
     if strict:
-        path = re.split(r"[/\\]", path)[-1] if path and license_file.parts else None
+        path = license_file.get_file_name(line_number) if license_file.parts else None
     return f"{path or 'license file'}, line {line}"
 
 

@@ -268,8 +268,8 @@ def test_sort_is_advised_if_old_version_users_can_block_upgrade(
             [f"{TEN_EXPIRING_V1_SEATS} {v1_keywords}", f"{TWO_V2_SEATS} {v2_keywords}"]
         )
     ]
-    findings = validate_files(files, today=date(2030, 1, 1)).findings
-    assert ("add sort=1" in str(findings)) == is_advised
+    notes = validate_files(files, today=date(2030, 1, 1)).notes
+    assert ("add sort=1" in str(notes)) == is_advised
 
 
 def test_checkout_count_is_limited_to_largest_order_for_version():
