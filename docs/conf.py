@@ -89,6 +89,7 @@ MENU = {
     ],
     "Reference": [
         "reference/api",
+        "reference/processes",
         "reference/dialog",
         "reference/license-keys",
         "reference/tools-api",

@@ -30,7 +30,7 @@ def test_publisher_guide_covers_trial_purchase_subscription_and_server(
 ):
     """Following the publisher guide must license its application in each of the four ways.
 
-    The guide starts the application once for each, and it prints "<source> until <date>".
+    The guide starts the application for each, and it prints "<source> until <date>".
     """
     require_gui("tkinter", "xdotool")
     environment = user_environment | {
@@ -54,6 +54,7 @@ def test_publisher_guide_covers_trial_purchase_subscription_and_server(
 
     # What the user does in each run.
     steps = [
+        lambda dialog: dialog.wait_for_text("from your server", "Borrow until"),
         lambda dialog: dialog.wait_for_text("Trial of Sketch"),
         lambda dialog: enter_key(dialog, "shop.py sell"),
         lambda dialog: (deactivate(dialog), enter_key(dialog, "shop.py subscribe")),
@@ -87,6 +88,6 @@ def test_publisher_guide_covers_trial_purchase_subscription_and_server(
         guide_runner = DocumentedCommandRunner(Path(sys.executable).parent, tmp_path, stack)
         guide_runner.run_application = run_application
         follow_publisher_guide(guide_runner)
-    assert [kind for kind, _ in license_reports] == ["Trial", "License", "License", "Seat"]
+    assert [kind for kind, _ in license_reports] == ["Seat", "Trial", "License", "License", "Seat"]
     # Midnight may have passed since a license was issued.
-    assert [days for _, days in license_reports[:3]] == pytest.approx([30, 365, 30], abs=1)
+    assert [days for _, days in license_reports[1:4]] == pytest.approx([30, 365, 30], abs=1)
