@@ -293,3 +293,16 @@ def test_lines_prepared_before_reread_are_discarded(renewed_server):
     renewed_server.advance(DAY_S)
     renewed_server.checkout("new")
     assert renewed_server.last_response["license_expires"] == "2032-03-01"
+
+
+def test_read_that_spans_midnight_raises_no_false_alarm(renewed_server, monkeypatch):
+    monitor = renewed_server.admin.file_monitor
+    warn_about_changes = monitor._warn_about_changes
+
+    async def warn_after_midnight():
+        renewed_server.true_time_s += DAY_S
+        await renewed_server.node.tick()
+        await warn_about_changes()
+
+    monkeypatch.setattr(monitor, "_warn_about_changes", warn_after_midnight)
+    assert poll_warnings(renewed_server) == ""
