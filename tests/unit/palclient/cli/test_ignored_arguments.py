@@ -25,7 +25,12 @@ def client_class(monkeypatch):
         ("borrow --return CAD CAM", "once for each feature"),
         ("borrow --return CAD --return CAM", "once for each feature"),
         ("exec F solve --timeout 600", "palclient exec F -- solve"),
-        ("exec --wait 1 F solve in.dat --cou=1 --ttl 9", "would not receive --count, --ttl."),
+        ("exec --wait 1 F solve in.dat --cou=1 --ttl 9", "--cou follows the program"),
+        ("exec F solve --help", "palclient exec F -- solve"),
+        ("exec F solve --version", "palclient exec F -- solve"),
+        ("exec F --wait=1 ls -l", "palclient exec F -- ls"),
+        ("exec F git log -- file", "palclient exec F -- git"),
+        ("exec F solve --", "palclient exec F -- solve"),
     ],
 )
 def test_misleading_arguments_are_rejected(arguments, advice, client_class, capsys):
@@ -49,6 +54,18 @@ def test_unambiguous_arguments_are_accepted(arguments, client_class, capsys):
     client_class.side_effect = ConfigError("No servers.")
     cli.main(arguments.split())
     assert capsys.readouterr().err == "No servers.\n"
+
+
+@pytest.mark.usefixtures("client_class")
+@pytest.mark.parametrize(
+    "prefix, command",
+    [("exec F", "calc 2 - -5 -.5"), ("exec F --ttl 9 --", "git log --help -- file")],
+)
+def test_program_receives_its_arguments(prefix, command, monkeypatch):
+    child_class = MagicMock()
+    monkeypatch.setattr("palclient.cli.exec.ChildProcess", child_class)
+    cli.main(f"{prefix} {command}".split())
+    assert child_class.call_args.args == (command.split(),)
 
 
 def test_list_shows_only_given_feature(client_class, capsys):
