@@ -21,7 +21,7 @@ def explain_partial_triad(value: str, request: ServerNameEditOptions) -> str:
     """Return why a selected SERVERNAME must not be replaced, or an empty string."""
     if request.to is None or request.to.is_triad or not request.from_hosts:
         return ""
-    triad = _parse_triad(value)
+    triad = parse_triad(value)
     if triad is None or normalize_servername(value) in request.old_values:
         return ""
     members = list(map(str, triad.endpoints))
@@ -45,7 +45,7 @@ def explain_partial_triad(value: str, request: ServerNameEditOptions) -> str:
     )
 
 
-def _parse_triad(value: str) -> ServerName | None:
+def parse_triad(value: str) -> ServerName | None:
     """Parse a list of three servers, even with a trailing comment or the wrong separators."""
     for text in (re.split("[;#]", value)[0], value):
         with suppress(ServerNameError):

@@ -68,6 +68,7 @@ from palclient.logs import print_input_warning
 from palclient.redirect.apply import check_readable
 from palclient.redirect.file_batches import BatchLimits
 from palclient.redirect.parallel_planning import plan_files
+from palclient.redirect.partial_triads import parse_triad
 from palclient.redirect.plan import (
     RedirectPlan,
     make_edit_request,
@@ -397,7 +398,7 @@ def _describe_borrowed_seats(
     return describe_old_borrowed_seats(old_values, new_cluster_ids, options.paths)
 
 
-def _list_old_servers(change: FileChange) -> list[str]:
+def _list_old_servers(change: FileChange | FileOutcome) -> list[str]:
     """Return the SERVERNAMEs that a change replaces. A registry value may have several."""
     if not is_value_path(change.path):
         return [change.old]
@@ -487,8 +488,9 @@ def _print_report(
     if options.undo is None:
         overrides = find_remaining_overrides(report.outcomes, options.registry)
     warn_about_overrides(overrides)
+    warnings = [*_warn_about_replaced_triad(report, options), *server_warnings]
     if options.json:
-        report = replace(report, notes=(*report.notes, *server_warnings))
+        report = replace(report, notes=(*report.notes, *warnings))
         diff = plan.diff() if options.dry_run else None
         print_report_json(report, labels, explicit_paths, diff=diff, overrides=overrides)
         return
@@ -497,10 +499,29 @@ def _print_report(
     if options.by_machine:
         print_machines(report, labels)
     overview = list(_list_overview(report, plan, options))
-    overview += [f"warning: {warning}" for warning in server_warnings]
+    overview += [f"warning: {warning}" for warning in warnings]
     # The plan's notes are in the overview, because Intune treats standard error as a failure.
     report = replace(report, notes=report.notes[len(plan.notes) :])
     print_summary(report, labels, overview, command=options.parser.prog, to_stderr=options.dry_run)
+
+
+def _warn_about_replaced_triad(
+    report: RedirectReport, options: argparse.Namespace
+) -> Iterator[str]:
+    """Yield a warning if one server replaces a triad that no filter selects.
+
+    It is not an error, because a site may move to a single server or a load balancer.
+    """
+    has_filter = options.only_from or options.from_host
+    if has_filter or options.to is None or parse_servername(options.to).is_triad:
+        return
+    changes = report.of(Status.CHANGED)
+    old_values = dict.fromkeys(chain.from_iterable(map(_list_old_servers, changes)))
+    if triad := next(filter(None, map(parse_triad, old_values)), None):
+        yield (
+            f"--to replaces all three servers of {triad} with the single server {options.to}. To"
+            " keep a triad, list three servers in --to."
+        )
 
 
 def _explain_missing_matches(report: RedirectReport, options: argparse.Namespace) -> Iterator[str]:

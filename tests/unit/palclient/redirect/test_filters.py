@@ -86,6 +86,25 @@ def test_wholly_selected_triad_becomes_one_server(ini, filters):
     assert change.new == "6200@yew"
 
 
+@pytest.mark.parametrize(
+    "old, arguments, is_reported",
+    [
+        (TRIAD, "--to 6200@yew", True),
+        (TRIAD, "--to 6200@yew --dry-run --json", True),
+        (TRIAD, "--to 6200@yew --from-host elm,oak,ash", False),
+        (TRIAD, "--to 1@a,1@b,1@c", False),
+        (TRIAD, "--port 6300", False),
+        ("6200@elm", "--to 6200@yew", False),
+    ],
+)
+def test_summary_warns_if_unselected_triad_becomes_one_server(
+    ini, capsys, old, arguments, is_reported
+):
+    ini.write_text(f"[License]\nSERVERNAME={old}\n")
+    assert main([".", *arguments.split()]) == 0
+    assert (f"all three servers of {TRIAD}" in capsys.readouterr().out) == is_reported
+
+
 def test_different_values_of_to_are_rejected(ini, capsys):
     with pytest.raises(SystemExit, match="2"):
         main([".", "--to", "1@a", "--to", "1@b", "--to", "1@c"])
