@@ -9,4 +9,5 @@ Modules:
     holders        the cached, searchable list of checkouts
     reports        the events and usage pages
     actions        the pages that release seats and reread the configuration
+    submissions    one action for each form, however often it is submitted
 """

@@ -3,22 +3,31 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from functools import partial
 from hashlib import sha256
 from typing import Any
 
 from starlette.responses import Response
 
+from palserver.background import run_in_background
+from palserver.console.holders import CheckoutRow, list_user_checkouts
 from palserver.console.page_request import ConsoleRequest
 
 
 async def confirm_release(request: ConsoleRequest) -> Response:
     """Show the confirmation page for releasing a user's seats of a feature on one host."""
-    return request.render("free", 200, **_read_holder_fields(request))
+    return _render_release_page(request, await _list_checkouts(request))
 
 
 async def release_seats(request: ConsoleRequest) -> Response:
-    """Release the seats named in the submitted form, like ``palserver remove``."""
+    """Release the seats named in the submitted form, like ``palserver remove``.
+
+    If the user has made a checkout that the form did not list, ask for confirmation again.
+    """
+    rows = await _list_checkouts(request)
+    if any(_to_microseconds(row.since_s) > request.int_field("newest") for row in rows):
+        return _render_release_page(request, rows, 409)
     holder = _read_holder_fields(request)
     force = bool(request.field("force"))
     arguments = {**holder, "force": force, "by": request.audit_identity}
@@ -32,6 +41,32 @@ async def release_seats(request: ConsoleRequest) -> Response:
         return request.render_message(409, "Nothing was freed", text)
     text = f"Released {seats} seat{'s' * (seats != 1)} of {feature} held by {user_host}.{note}"
     return request.render_message(200, "Freed", text)
+
+
+async def _list_checkouts(request: ConsoleRequest) -> list[CheckoutRow]:
+    held = list(request.node.held_checkouts())
+    return await run_in_background(
+        partial(list_user_checkouts, held, **_read_holder_fields(request))
+    )
+
+
+def _render_release_page(
+    request: ConsoleRequest, rows: Sequence[CheckoutRow], status: int = 200
+) -> Response:
+    freed = [row for row in rows if request.field("force") or row.state != "borrowed"]
+    return request.render(
+        "free",
+        status,
+        **_read_holder_fields(request),
+        freed=freed,
+        keeps_borrowed=len(freed) < len(rows),
+        newest_us=max((_to_microseconds(row.since_s) for row in rows), default=0),
+        is_stale=status != 200,
+    )
+
+
+def _to_microseconds(seconds: float) -> int:
+    return round(seconds * 1e6)
 
 
 def _read_holder_fields(request: ConsoleRequest) -> dict[str, str]:

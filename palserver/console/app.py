@@ -27,6 +27,7 @@ from palserver.console.login import (
 )
 from palserver.console.overview import OverviewPage
 from palserver.console.page_request import CONSOLE_DIR, ConsoleRequest, build_url
+from palserver.console.submissions import SubmissionCache
 from palserver.console.visitor_queue import VisitorQueue
 from palserver.events.event import AuditEvent
 from palserver.node.node import LicenseServerNode
@@ -92,9 +93,9 @@ class ConsoleApp:
             ("GET", "/console/usage"): _with_queue(reports.show_usage, is_parallel=True),
             ("GET", "/console/usage.csv"): _with_queue(reports.send_csv, is_parallel=True),
             ("GET", "/console/free"): actions.confirm_release,
-            ("POST", "/console/free"): actions.release_seats,
+            ("POST", "/console/free"): SubmissionCache(actions.release_seats).submit,
             ("GET", "/console/reread"): _with_queue(actions.preview_reread),
-            ("POST", "/console/reread"): actions.reread,
+            ("POST", "/console/reread"): SubmissionCache(actions.reread).submit,
             ("POST", "/console/logout"): self._log_out,
         }
 

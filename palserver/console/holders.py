@@ -7,17 +7,22 @@ import re
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
 from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple
 
 from palclient.text.pacing import paced
 from palserver import clock
 from palserver.background import run_in_background
+from palserver.licensing.allocation.eligibility import licensed_spans
+from palserver.licensing.checks.dry_run import explain_queues
 from palserver.licensing.handlers.usage_report import MAX_PAGE_ENTRIES
 from palserver.licensing.tracking.lingering import is_lingering
 from palserver.licensing.tracking.queue import QUEUE_POOL_PREFIX, is_queue_record
-from palserver.licensing.tracking.removal import REMOVED_POOL
+from palserver.licensing.tracking.removal import REMOVED_POOL, find_checkout_ids
 from palserver.licensing.tracking.sharing import get_feature, is_group_member
+from palserver.model.license_lines import count_seats
 from palserver.model.name_search import fold_name
 from palserver.model.requests import ADDRESS_KEY
 from palserver.model.seats import SeatGrant, SeatRecord, require_grant
@@ -25,6 +30,9 @@ from palserver.node.node import LicenseServerNode
 
 CACHE_TTL_FACTOR = 20
 """The cache lifetime as a multiple of the build time, which limits rebuilds to 5% of CPU time."""
+
+QueueErrors = Mapping[str, Mapping[str, Any]]
+"""The result of `explain_queues`."""
 
 
 class CheckoutRow(NamedTuple):
@@ -34,6 +42,8 @@ class CheckoutRow(NamedTuple):
         state: ``held``, ``borrowed``, ``lingering``, ``shared`` (DUP_GROUP) or ``queued``.
         search_text: Text to match searches against, limited to what the usage report exposes.
         queue_position: Starts at 1, and is 0 unless queued.
+        wait_reason: Why a queued checkout waits although seats are free.
+        wait_detail: The rule behind that reason. It may quote names, so it is not public.
     """
 
     state: str
@@ -47,6 +57,8 @@ class CheckoutRow(NamedTuple):
     until_s: float
     search_text: str
     queue_position: int = 0
+    wait_reason: str = ""
+    wait_detail: str = ""
 
 
 def _natural_sort_key(text: str) -> str:
@@ -134,14 +146,41 @@ class CheckoutListCache:
         async with self._lock:
             if clock.elapsed_s() >= self._expires_at:
                 self._by_feature, cpu_time_s = await run_in_background(
-                    _group_by_feature, list(self._node.held_checkouts())
+                    _group_by_feature, list(self._node.held_checkouts()), self._prepare_explainer()
                 )
                 self._expires_at = clock.elapsed_s() + CACHE_TTL_FACTOR * cpu_time_s
         return self._by_feature
 
+    def _prepare_explainer(self) -> Callable[[], QueueErrors]:
+        """Return a background job that finds out why checkouts wait although seats are free."""
+        node = self._node
+        features = [
+            feature
+            for feature in node.files.lines
+            if node.seats_in_use(QUEUE_POOL_PREFIX + feature) and _has_free_seats(node, feature)
+        ]
+        if not features:
+            return dict
+        config = replace(node.config, wall_epoch_s=node.license_time_s())
+        return partial(explain_queues, config, node.files.rules, node.table_records(), features)
+
+
+def _has_free_seats(node: LicenseServerNode, feature: str) -> bool:
+    licensed = licensed_spans(feature, node.config, node.files.rules, node.license_time_s())
+    return node.seats_in_use(feature) < count_seats(licensed)
+
+
+def list_user_checkouts(
+    held: Sequence[SeatRecord], *, feature: str, user: str, host: str
+) -> list[CheckoutRow]:
+    """Return the checkouts that ``palserver remove`` would select, oldest first."""
+    ids = set(find_checkout_ids(held, feature, user, host))
+    rows = [_build_row(seat) for seat in paced(held) if require_grant(seat).id in ids]
+    return sorted(rows, key=attrgetter("since_s"))
+
 
 def _group_by_feature(
-    seats: list[SeatRecord],
+    seats: list[SeatRecord], explain: Callable[[], QueueErrors]
 ) -> tuple[dict[str, FeatureCheckoutList], float]:
     """Convert seat records to display rows, grouped by licensed feature and oldest first.
 
@@ -150,10 +189,14 @@ def _group_by_feature(
     by_feature: dict[str, FeatureCheckoutList] = defaultdict(FeatureCheckoutList)
     seats.sort(key=attrgetter("seq"))  # Sequence numbers give the checkout order.
     started_at = time.thread_time()
+    errors = explain()
     for seat in paced(seats):
         if seat.feature != REMOVED_POOL:  # Skip the tombstones of removed checkouts.
             feature = get_feature(seat).removeprefix(QUEUE_POOL_PREFIX)
-            by_feature[feature].add(_build_row(seat))
+            row = _build_row(seat)
+            if (error := errors.get(require_grant(seat).id)) is not None:
+                row = _add_wait_reason(row, error)
+            by_feature[feature].add(row)
     return dict(by_feature), time.thread_time() - started_at
 
 
@@ -183,6 +226,20 @@ def _build_row(seat: SeatRecord) -> CheckoutRow:
         until_s=grant.borrowed_until,
         search_text=f"{fold_name(user)}@{fold_name(host)} {fold_name(app)}",
     )
+
+
+def _add_wait_reason(row: CheckoutRow, error: Mapping[str, Any]) -> CheckoutRow:
+    """Explain a queued checkout's row with the error that its next poll would get."""
+    if not error:
+        return row._replace(wait_reason="Its seats are free, and will be granted shortly.")
+    reason = error["type"].rpartition(":")[2]
+    if reason == "over-max":
+        return row._replace(wait_reason="A MAX rule allows no more.", wait_detail=error["detail"])
+    if reason != "seats-taken":
+        return row._replace(wait_reason=f"{error['title']}.", wait_detail=error["detail"])
+    if error["in_use"] + row.seats <= error["total"]:
+        return row._replace(wait_reason="The free seats are kept for earlier queued checkouts.")
+    return row._replace(wait_reason=error["detail"])
 
 
 def _get_checkout_state(seat: SeatRecord, grant: SeatGrant) -> str:

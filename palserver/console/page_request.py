@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import secrets
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -102,6 +103,7 @@ class ConsoleRequest:
         base_context = {
             "field": self.field,
             "token": self.session_token,
+            "form_id": secrets.token_urlsafe(12),
             "path": "/" if name == "overview" else self.http.scope["path"],
             "server": node.name,
             "software": node.config.software,

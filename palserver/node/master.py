@@ -197,6 +197,10 @@ class MasterRequestProcessor:
         """Return the first seat of each checkout."""
         return self._table.held_checkouts()
 
+    def table_records(self) -> Sequence[Record]:
+        """Return a snapshot of the seat table."""
+        return self._table.records()
+
     def count_checkouts(self) -> int:
         """Count the checkouts that hold seats."""
         return self._table.count_checkouts()

@@ -191,6 +191,10 @@ class EtcdStore:
         """Return one seat record for each checkout in this server's replica of the seat table."""
         return self._replica.cache.table.held_checkouts() if self._replica.cache else ()
 
+    def table_records(self) -> Sequence[Record]:
+        """Return a snapshot of this server's replica of the seat table."""
+        return self._replica.cache.table.records() if self._replica.cache else ()
+
     def seats_in_use(self, feature: str) -> int:
         """Count the seats of a feature that are in use, according to the local replica."""
         return self._replica.cache.table.seats_in_use(feature) if self._replica.cache else 0

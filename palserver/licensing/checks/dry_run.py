@@ -1,26 +1,33 @@
-"""Predict which current holders a new license or options file would deny.
+"""Predict whom a new license or options file would deny, and find out why checkouts are queued.
 
-Checkouts are replayed against a separate `LicenseRequestDispatcher` with the new files and an
-empty seat table, so the dry run does not have to duplicate the licensing rules.
+Checkouts are replayed against a separate `LicenseRequestDispatcher` with its own seat table, so the
+dry run does not have to duplicate the licensing rules.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from operator import attrgetter
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from palclient.text.pacing import paced
 from palserver.licensing.checks.contention import select_contested
 from palserver.licensing.rules.option_rules import OptionsFileRuleIndex, build_option_rules
 from palserver.licensing.service import LicenseRequestDispatcher
 from palserver.licensing.tracking.lingering import is_lingering
+from palserver.licensing.tracking.queue import (
+    QUEUED_PREFIX,
+    is_queue_record,
+    restore_queued_request,
+)
 from palserver.licensing.tracking.sharing import SUITE_PREFIX, get_feature
 from palserver.model.node_config import NodeConfig
+from palserver.model.problems import ApiResponse
 from palserver.model.requests import ADDRESS_KEY, Checkout
 from palserver.model.seats import (
+    Record,
     RecordVersion,
     SeatRecord,
     SeatTable,
@@ -29,6 +36,9 @@ from palserver.model.seats import (
 )
 
 ACCESS_REASONS = ("excluded", "not-included")
+
+MAX_EXPLAINED_PER_QUEUE = 100
+"""Each replay evaluates all the checkouts ahead of it."""
 
 
 class PredictedDenial(NamedTuple):
@@ -47,6 +57,32 @@ class _NullWriteLog:
 
     def count_pending_records(self) -> int:
         return 0
+
+
+class _DryRunServer:
+    """Handles checkouts at the time ``config.wall_epoch_s``, starting from ``records``."""
+
+    def __init__(
+        self, config: NodeConfig, rules: OptionsFileRuleIndex | None, records: Iterable[Record] = ()
+    ) -> None:
+        self._table = SeatTable(config.features, paced(records), now=0.0)
+        self._log = _NullWriteLog()
+        self.service = LicenseRequestDispatcher(
+            config, self._table, self._log, failover_s=0.0, now=0.0, rules=rules
+        )
+        if counts := self.service.state.get_seat_counts():
+            counts.count_remaining()
+
+    def checkout(self, request: Checkout) -> ApiResponse:
+        decision = self.service.handle_request(request, waited_s=0.0, now=0.0)
+        self._table.apply(decision.records, 0.0)
+        self._log.next_version = RecordVersion(1, self._log.next_version.op + 1)
+        return decision.response
+
+    def try_checkout(self, request: Checkout) -> ApiResponse:
+        """Like `checkout`, but leave the seats free."""
+        decision = self.service.handle_request(request, waited_s=0.0, now=0.0, is_read_only=True)
+        return decision.response
 
 
 def preview_new_denials(
@@ -83,12 +119,13 @@ def preview_new_denials(
 
 
 def preview_denials(
-    config: NodeConfig, held: Iterable[SeatRecord], wall_s: float
+    config: NodeConfig, held: Collection[SeatRecord], wall_s: float
 ) -> dict[str, PredictedDenial]:
     """Return the current checkouts that ``config`` would deny if requested again, by ID.
 
     ``held`` has each checkout's first seat record. Checkouts are replayed in the order they were
-    granted, so if ``config`` has 3 seats for 5 holders, the last 2 are denied.
+    granted, so if ``config`` has 3 seats for 5 holders, the last 2 are denied. A queued checkout
+    is denied if even an empty pool would not serve it.
     """
     rules = build_option_rules(config.options, config.lines) if config.options else None
     config = replace(config, wall_epoch_s=wall_s)
@@ -103,7 +140,40 @@ def preview_denials(
         for request in (pool if feature in suites else select_contested(pool, config, rules))
     }
     contested = (request for request in paced(requests) if request.id in contested_ids)
-    return _replay(contested, config, rules)
+    denied = _replay(contested, _DryRunServer(config, rules))
+    empty_server = _DryRunServer(config, rules)
+    for record_id, request in paced(index_queued_requests(held).items()):
+        response = empty_server.try_checkout(replace(request, queue=False))
+        if response.status >= 400:
+            denied[record_id] = _build_denial(request, response.body)
+    return denied
+
+
+def index_queued_requests(held: Iterable[SeatRecord]) -> dict[str, Checkout]:
+    """Return the request of each queued checkout, by the ID of its record."""
+    records = filter(is_queue_record, paced(held))
+    return {require_grant(seat).id: restore_queued_request(seat) for seat in records}
+
+
+def explain_queues(
+    config: NodeConfig,
+    rules: OptionsFileRuleIndex | None,
+    records: Iterable[Record],
+    features: Iterable[str],
+) -> dict[str, Mapping[str, Any]]:
+    """Return the error that holds back each of the features' first queued checkouts, by record ID.
+
+    ``records`` is the whole seat table. The error is empty if the next poll gets the seats.
+    """
+    server = _DryRunServer(config, rules, records)
+    errors: dict[str, Mapping[str, Any]] = {}
+    for feature in features:
+        for request in paced(server.service.state.queue.peek(feature, MAX_EXPLAINED_PER_QUEUE)):
+            response = server.checkout(request)
+            body: Mapping[str, Any] = response.body
+            error = body if response.status >= 400 else body.get("denial", {})
+            errors[QUEUED_PREFIX + request.id] = error
+    return errors
 
 
 def _rebuild_requests(config: NodeConfig, held: Iterable[SeatRecord]) -> Iterator[Checkout]:
@@ -127,19 +197,14 @@ def _rebuild_requests(config: NodeConfig, held: Iterable[SeatRecord]) -> Iterato
         )
 
 
-def _replay(
-    requests: Iterable[Checkout], config: NodeConfig, rules: OptionsFileRuleIndex | None
-) -> dict[str, PredictedDenial]:
-    table = SeatTable(config.features, now=0.0)
-    log = _NullWriteLog()
-    service = LicenseRequestDispatcher(config, table, log, failover_s=0.0, now=0.0, rules=rules)
+def _replay(requests: Iterable[Checkout], server: _DryRunServer) -> dict[str, PredictedDenial]:
     denied = {}
     for request in requests:
-        decision = service.handle_request(request, waited_s=0.0, now=0.0)
-        table.apply(decision.records, 0.0)
-        log.next_version = RecordVersion(1, log.next_version.op + 1)
-        if decision.response.status >= 400:
-            body = decision.response.body
-            reason = str(body["type"]).rpartition(":")[2]
-            denied[request.id] = PredictedDenial(request, reason, str(body["detail"]))
+        response = server.checkout(request)
+        if response.status >= 400:
+            denied[request.id] = _build_denial(request, response.body)
     return denied
+
+
+def _build_denial(request: Checkout, error: Mapping[str, object]) -> PredictedDenial:
+    return PredictedDenial(request, str(error["type"]).rpartition(":")[2], str(error["detail"]))

@@ -189,11 +189,13 @@ class OptionsFileRuleIndex:
         # One checkout can examine every holder, so avoid decoding each of them again.
         cached = self._denied_lines_by_holder
         key = feature, grant.holder_json
-        if key not in cached:
+        denied_lines = cached.get(key)  # The console's thread may clear the cache at any time.
+        if denied_lines is None:
             if len(cached) >= _MAX_CACHED_RESULTS:
                 cached.clear()
-            cached[key] = self.find_denied_lines(feature, grant.holder_with_metadata)
-        return target.key not in cached[key]
+            denied_lines = self.find_denied_lines(feature, grant.holder_with_metadata)
+            cached[key] = denied_lines
+        return target.key not in denied_lines
 
     def max_borrow_s(self, feature: str) -> float:
         """Return the feature's last MAX_BORROW_HOURS value in seconds, or infinity if unset."""

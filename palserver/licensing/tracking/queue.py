@@ -51,7 +51,7 @@ class CheckoutWaitQueue:
         # Testing for a space is a fast prefilter, since a new master may scan 100,000 records here.
         records = [seat for seat in held if " " in seat.feature and is_queue_record(seat)]
         for seat in sorted(records, key=lambda seat: seat.seq):
-            entry = QueueEntry(request=_restore_request(seat), index=seat.index)
+            entry = QueueEntry(request=restore_queued_request(seat), index=seat.index)
             self.by_feature.setdefault(entry.request.feature, {})[entry.request.id] = entry
 
     def find(self, checkout_id: str) -> Checkout | None:
@@ -129,7 +129,7 @@ def build_queue_record(
     )
 
 
-def _restore_request(record: SeatRecord) -> Checkout:
+def restore_queued_request(record: SeatRecord) -> Checkout:
     """Rebuild a queued checkout's request from the record written by `build_queue_record`."""
     grant = record.grant
     if grant is None:

@@ -16,7 +16,11 @@ from palserver.background import run_in_background
 from palserver.config.changes.comparison import signers_by_feature
 from palserver.config.changes.config_history import DISMISS_ADVICE
 from palserver.config.files.loader import LoadedConfigFiles
-from palserver.licensing.checks.dry_run import PredictedDenial, preview_new_denials
+from palserver.licensing.checks.dry_run import (
+    PredictedDenial,
+    index_queued_requests,
+    preview_new_denials,
+)
 from palserver.model.alerts import Alert, abbreviate_names
 from palserver.model.seats import require_grant
 from palserver.node.node import LicenseServerNode
@@ -25,6 +29,8 @@ from palserver.state_dir.json_file import read_json, write_json
 SIGNERS_FILE = "signers.json"
 DENIED_FILE = "denied.json"
 FORMAT_VERSION = 1
+
+_UNAUTHORIZED = "unauthorized"
 
 Signers = Mapping[str, Sequence[str]]
 """The public keys that signed each feature's lines, as in `ConfigSummary`."""
@@ -66,9 +72,15 @@ class CheckoutDenialPredictor:
         wall_s = self._node.license_time_s()
         new = replace(old, features=files.features, lines=files.lines, options=files.options)
         warned_ids = {*self._predicted_denials, *self._ids_to_recheck}
+        denied = {}
+        if _may_lock_out_clients(self._node.files.access_keys, files.access_keys):
+            queued = await run_in_background(index_queued_requests, held)
+            denied = {key: PredictedDenial(queued[key], _UNAUTHORIZED, "") for key in queued}
         if new == old and not warned_ids:
-            return {}
-        return await run_in_background(preview_new_denials, old, new, held, warned_ids, wall_s)
+            return denied
+        return denied | await run_in_background(
+            preview_new_denials, old, new, held, warned_ids, wall_s
+        )
 
     def detailed_alerts(
         self, denied: Mapping[str, PredictedDenial], signers: Signers
@@ -93,9 +105,10 @@ class CheckoutDenialPredictor:
             self._confirm_signers(signers_by_feature(files.sources.merged_license))
         elif self._has_checkouts():  # Otherwise, the seat table may still be loading.
             # A full pool needs no persistent warning: the command's output already reports it, and
-            # it resolves itself as seats are checked in.
+            # it resolves itself as seats are checked in. A client may well have the access key.
+            ignored = ("seats-taken", _UNAUTHORIZED)
             self._set_predicted_denials(
-                {key: denial for key, denial in denied.items() if denial.reason != "seats-taken"}
+                {key: denial for key, denial in denied.items() if denial.reason not in ignored}
             )
 
     def schedule_full_recheck(self) -> None:
@@ -202,25 +215,46 @@ def signer_alerts(confirmed: Signers, signers: Signers) -> Iterator[Alert]:
         yield Alert(kind="key", text=text)
 
 
+def _may_lock_out_clients(old_keys: frozenset[bytes], new_keys: frozenset[bytes]) -> bool:
+    """Return whether an access key becomes required, or one is removed.
+
+    The server does not record which key a client sends, so anyone may be affected.
+    """
+    return bool(new_keys) and not (old_keys and old_keys <= new_keys)
+
+
+def _describe_denied_group(denial: PredictedDenial, count: int) -> str:
+    """Describe ``count`` checkouts that would be denied like this one."""
+    subject = f"{'s' * (count != 1)} of {denial.request.feature} would be denied"
+    if not denial.request.queue:
+        return f"{count} current holder{subject} at the next checkout"
+    condition = " without a valid access key" if denial.reason == _UNAUTHORIZED else ""
+    return f"{count} queued user{subject}{condition}"
+
+
 def _denial_alerts(denied: Mapping[str, PredictedDenial], *, show_holders: bool) -> Iterator[Alert]:
-    """Yield one alert per feature whose current users would be denied their next checkout.
+    """Yield an alert for each feature's holders, and for its queued users, who would be denied.
 
     Turn ``show_holders`` off for alerts that clients can read.
     """
-    by_feature: dict[str, list[PredictedDenial]] = {}
+    groups: dict[tuple[str, bool, bool], list[PredictedDenial]] = {}
     for denial in denied.values():
-        by_feature.setdefault(denial.request.feature, []).append(denial)
-    for feature, denials in by_feature.items():
-        count = f"{len(denials)} current holder{'s' * (len(denials) != 1)} of {feature}"
-        text = f"{count} would be denied at the next checkout"
+        key = denial.request.feature, denial.request.queue, denial.reason == _UNAUTHORIZED
+        groups.setdefault(key, []).append(denial)
+    for denials in groups.values():
+        first = denials[0]
+        text = _describe_denied_group(first, len(denials))
         if show_holders:
             holders = [denial.request.holder for denial in denials]
             names = [
                 escape_as_word(f"{holder.get('user', '')}@{holder.get('host', '')}")
                 for holder in holders
             ]
-            text += f": {abbreviate_names(names)}. They keep their current seats."
-            text = escape_unprintable(f"{text} {names[0]} would see: {denials[0].detail}")
+            text += f": {abbreviate_names(names)}."
+            if not first.request.queue:
+                text += " They keep their current seats."
+            if first.detail:
+                text = escape_unprintable(f"{text} {names[0]} would see: {first.detail}")
         else:
             text += (
                 " under the new configuration. Run `palserver check` to see who is affected."

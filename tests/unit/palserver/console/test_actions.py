@@ -1,5 +1,9 @@
 """The console's forms for freeing seats and rereading the configuration."""
 
+import asyncio
+from types import SimpleNamespace
+
+from palserver.console.submissions import SubmissionCache
 from tests.support.processes.console import hidden_fields, page_text
 
 
@@ -57,3 +61,72 @@ def test_reread_that_would_revoke_seats_fails_without_force(server, admin):
     server.checkout("lease-1", version="1.0")
     server.write_license("0.9 permanent 5")
     assert admin.submit("/console/reread").status == 409
+
+
+ANN = {"feature": "F", "user": "ann", "host": "pc"}
+
+
+def test_free_confirmation_lists_and_counts_checkouts(server, admin):
+    server.checkout("lease-1", user="ann", version="0.8")
+    assert "Free this seat?" in admin.get_text("/console/free", **ANN)
+
+    server.checkout("lease-2", user="ann", version="0.9", count=2)
+    server.checkout("lease-3", user="bob")
+    text = admin.get_text("/console/free", **ANN)
+    assert "Free these 3 seats? ann on pc has 2 checkouts of F" in text
+    assert "0.8 · 1 seat, held" in text
+    assert "0.9 · 2 seats, held" in text
+
+
+def test_checkout_made_after_free_confirmation_needs_new_one(server, admin):
+    server.checkout("lease-1")
+    form = hidden_fields(admin.get("/console/free", **ANN))
+    server.advance(1)
+    server.checkout("lease-2")
+
+    response = admin.post("/console/free", **form)
+    assert response.status == 409
+    assert server.seats_in_use() == 2
+    assert "Released 2 seats" in page_text(admin.post("/console/free", **hidden_fields(response)))
+
+
+def test_resubmitted_free_form_repeats_result_but_not_action(server, admin):
+    server.checkout("lease-1")
+    form = hidden_fields(admin.get("/console/free", **ANN))
+    assert "Released 1 seat" in page_text(admin.post("/console/free", **form))
+    server.checkout("lease-2")
+
+    assert "Released 1 seat" in page_text(admin.post("/console/free", **form))
+    assert server.seats_in_use() == 1
+    assert admin.submit("/console/free", **ANN).status == 200
+    assert server.seats_in_use() == 0
+
+
+def test_resubmitted_reread_form_repeats_result_but_not_action(server, admin):
+    server.write_license("1.0 permanent 9")
+    form = hidden_fields(admin.get("/console/reread"))
+    for _ in range(2):
+        assert "reloaded Changes F: from 5 seats" in page_text(
+            admin.post("/console/reread", **form)
+        )
+    assert admin.get_text("/console/events").count("The files were reread") == 1
+
+
+def test_second_click_waits_for_action_of_abandoned_first_one(server):
+    calls = []
+
+    async def action(request):
+        calls.append(request)
+        await asyncio.sleep(0.01)
+        return "result"
+
+    async def double_click():
+        cache = SubmissionCache(action)
+        request = SimpleNamespace(fields={"form_id": "1"})
+        first = asyncio.create_task(cache.submit(request))
+        await asyncio.sleep(0)
+        first.cancel()
+        return await cache.submit(request)
+
+    assert server.run(double_click()) == "result"
+    assert len(calls) == 1

@@ -1,0 +1,81 @@
+"""What the console says about queued checkouts."""
+
+from dataclasses import replace
+
+import pytest
+
+
+def apply_rules(server, text):
+    server.options.write_text(text)
+    server.run(server.admin.reread())
+
+
+@pytest.mark.parametrize(
+    "case",
+    [
+        ("MAX 2 F USER ann", 1, "A MAX rule allows no more.", "Line 1 of the options file limits"),
+        ("RESERVE 3 F USER eve", 1, "reserved for others", "reservation is on line 1"),
+        ("# No rules", 4, "2 of 5 seats of 'F' are in use (seats requested: 4", ""),
+    ],
+)
+def test_overview_says_why_user_waits_while_seats_are_free(server, admin, make_browser, case):
+    rules, count, reason, private_detail = case
+    apply_rules(server, rules)
+    server.checkout("held", count=2)
+    assert server.checkout("queued", count=count, queue=True) == 202
+
+    public_text = make_browser().get_text()
+    assert reason in public_text
+    assert "options file" not in public_text
+    assert private_detail in admin.get_text()
+
+
+def test_wait_reason_follows_pool_and_leaves_it_unchanged(server, admin):
+    server.checkout("one", user="ann")
+    server.checkout("four", user="bob", count=4)
+    server.checkout("large", user="cy", count=3, queue=True)
+    server.checkout("small", user="dee", queue=True)
+    assert "reason" not in admin.get().body
+
+    server.checkin("one")
+    server.advance(1)
+    assert "position 2 The free seats are kept for earlier" in admin.get_text()
+
+    server.checkin("four")
+    server.advance(1)
+    assert admin.get_text().count("will be granted shortly") == 2
+    assert server.seats_in_use() == 0
+
+
+@pytest.fixture
+def full_pool(server):
+    server.checkout("held", user="ann", count=5)
+    assert server.checkout("queued", user="jo", queue=True) == 202
+
+
+@pytest.mark.usefixtures("full_pool")
+@pytest.mark.parametrize("rule", ["EXCLUDE F USER jo", "INCLUDE F USER ann", "MAX 0 F USER jo"])
+def test_preview_names_queued_user_whom_rule_denies(server, admin, rule):
+    server.options.write_text(rule)
+    assert "1 queued user of F would be denied: jo@pc." in admin.get_text("/console/reread")
+
+
+@pytest.mark.usefixtures("full_pool")
+def test_preview_ignores_queued_user_who_can_still_be_served(server, admin):
+    server.options.write_text("MAX 5 F HOST pc\nEXCLUDE F USER eve")
+    assert "would be denied" not in admin.get_text("/console/reread")
+
+
+@pytest.mark.usefixtures("full_pool")
+def test_preview_names_queued_user_if_access_key_is_first_or_removed(server, admin, tmp_path):
+    warning = "1 queued user of F would be denied without a valid access key: jo@pc."
+    keys = tmp_path / "keys.txt"
+    first, second = "5f1c" * 8, "e09a7b31" * 4
+    settings = replace(server.node.files.settings, access_keys=keys)
+    server.node.files = replace(server.node.files, settings=settings)
+
+    for text, is_warned in ((first, True), (f"{first}\n{second}", False), (second, True)):
+        keys.write_text(text)
+        assert (warning in admin.get_text("/console/reread")) == is_warned
+        assert admin.submit("/console/reread").status == 200
+        assert server.warnings("options") == []
