@@ -80,13 +80,16 @@ async def preview_reread(request: ConsoleRequest) -> Response:
 
 
 async def reread(request: ConsoleRequest) -> Response:
-    """Reload the configuration, unless the changes differ from the preview that was confirmed."""
+    """Reload the configuration, unless a file has changed since the preview that was confirmed."""
     preview = await request.run_command("reread", {"preview": True})
-    if request.field("seen") != _hash_preview(preview):
+    if "digest" not in preview or request.field("seen") != _hash_preview(preview):
         return _render_reread_page(request, preview, 409)
-    result = await request.run_command(
-        "reread", {"force": bool(request.field("force")), "by": request.audit_identity}
-    )
+    arguments = {
+        "force": bool(request.field("force")),
+        "digest": preview["digest"],
+        "by": request.audit_identity,
+    }
+    result = await request.run_command("reread", arguments)
     return _render_reread_page(request, result, is_done=True)
 
 
@@ -102,6 +105,7 @@ def _render_reread_page(
         status,
         result=result,
         files=[*result.get("licenses", ()), *filter(None, [result.get("options")])],
+        rules=result.get("rules", {}),
         seen=_hash_preview(result),
         is_done=is_done,
         is_stale=status != 200,
@@ -110,5 +114,6 @@ def _render_reread_page(
 
 
 def _hash_preview(preview: Mapping[str, Any]) -> str:
-    """Hash a preview, except its problems, whose seat counts change constantly."""
-    return sha256(json.dumps([preview["changes"], preview["needs_force"]]).encode()).hexdigest()
+    """Hash the digests of all servers' files. A preview of unusable files has no digest."""
+    digests = preview.get("digest"), preview.get("peer_digests")
+    return sha256(json.dumps(digests).encode()).hexdigest()

@@ -6,5 +6,6 @@ Modules:
     comparison      changes to seats, keys and certificates
     license_diff    changes to all other license fields
     reread_plan     which changed settings need a restart
+    preview         the changed rules and file digest of a reread's preview
     config_history  the last active configuration, stored across restarts
 """

@@ -18,11 +18,16 @@ def fingerprint_files(*configs: LoadedConfigFiles) -> object:
 
     Only metadata is read, so this is cheap enough for polling. Blocks.
     """
+    return [_file_metadata(path) for path in list_config_paths(*configs)]
+
+
+def list_config_paths(*configs: LoadedConfigFiles) -> list[str]:
+    """Return the paths that these configurations depend on, even if they do not exist. Blocks."""
     paths = {
         str(path) for files in configs for path in (*files.implicit_paths, *files.settings.paths())
     }
     licenses = {path for files in configs for path in files.settings.licenses}
-    return [_file_metadata(path) for path in sorted(paths | _list_license_files(licenses))]
+    return sorted(paths | _list_license_files(licenses))
 
 
 def fingerprint_licenses(licenses: Collection[Path]) -> object:

@@ -233,3 +233,20 @@ def test_usage_on_phone_opens_at_latest_days_and_hints_at_scrolling(page, server
     box = chart.bounding_box()
     assert box["x"] < 0 < box["x"] + box["width"] <= 360
     assert page.get_by_text("Scroll the table").is_visible()
+
+
+def test_reloaded_result_is_unchanged_and_frees_nothing_more(page, server):
+    set_password(server)
+    server.start().checkout(user="ann")
+    server.checkout(user="ann")
+    open_console(page, server, "/console/login")
+    log_in(page)
+    page.get_by_role("link", name="Free the seat of ann").first.click()
+    wait_for_text(page, "Free these 2 seats?")
+    page.get_by_role("button", name="Free the seats").dblclick()
+    wait_for_text(page, "Released 2 seats")
+
+    lease_id = server.checkout(user="ann").body["id"]
+    page.reload()
+    wait_for_text(page, "Released 2 seats")
+    assert server.renews(lease_id)

@@ -57,3 +57,13 @@ def admin(make_browser):
     browser = make_browser()
     assert browser.log_in().status == 303
     return browser
+
+
+@pytest.fixture
+def keys_file(server, tmp_path):
+    """An access key file that the server's next reread loads."""
+    path = tmp_path / "keys.txt"
+    path.write_text("5f1c90ab" * 4 + "\n")
+    settings = replace(server.node.files.settings, access_keys=path)
+    server.node.files = replace(server.node.files, settings=settings)
+    return path

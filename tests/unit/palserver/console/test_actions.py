@@ -3,8 +3,13 @@
 import asyncio
 from types import SimpleNamespace
 
+import pytest
+
+from palclient.errors import ConfigError
 from palserver.console.submissions import SubmissionCache
 from tests.support.processes.console import hidden_fields, page_text
+
+ANN = {"feature": "F", "user": "ann", "host": "pc"}
 
 
 def test_free_form_reports_total_seats_of_several_checkouts(server, admin):
@@ -61,9 +66,6 @@ def test_reread_that_would_revoke_seats_fails_without_force(server, admin):
     server.checkout("lease-1", version="1.0")
     server.write_license("0.9 permanent 5")
     assert admin.submit("/console/reread").status == 409
-
-
-ANN = {"feature": "F", "user": "ann", "host": "pc"}
 
 
 def test_free_confirmation_lists_and_counts_checkouts(server, admin):
@@ -130,3 +132,49 @@ def test_second_click_waits_for_action_of_abandoned_first_one(server):
 
     assert server.run(double_click()) == "result"
     assert len(calls) == 1
+
+
+@pytest.mark.parametrize(
+    "name, old, new",
+    [
+        ("options", "EXCLUDE", "INCLUDE"),
+        ("keys", "5f", "6e"),
+        ("keys", "\n", "\n# A comment.\n"),
+        ("license", "VENDOR", "# A comment.\nVENDOR"),
+    ],
+)
+def test_edit_with_same_summary_needs_new_confirmation(server, admin, keys_file, *, name, old, new):
+    server.options.write_text("EXCLUDE F USER jo\n")
+    form = hidden_fields(admin.get("/console/reread"))
+    path = {"options": server.options, "keys": keys_file, "license": server.license}[name]
+    path.write_text(path.read_text().replace(old, new))
+
+    assert admin.post("/console/reread", **form).status == 409
+    assert server.node.files.options is None
+
+
+def test_file_saved_again_unchanged_keeps_preview_valid(server, admin):
+    server.options.write_text("EXCLUDE F USER jo\n")
+    form = hidden_fields(admin.get("/console/reread"))
+    server.options.write_text("EXCLUDE F USER jo\n")
+    assert admin.post("/console/reread", **form).status == 200
+
+
+def test_reread_checks_digest_of_files_that_it_loads(server):
+    """A file can change between the console's comparison and the reread."""
+    digest = server.run(server.admin.reread(preview=True))["digest"]
+    server.options.write_text("INCLUDE F USER jo\n")
+    with pytest.raises(ConfigError, match="changed since the preview"):
+        server.run(server.admin.execute("reread", {"digest": digest}))
+    assert server.checkout("lease-1", user="ann") == 201
+
+
+def test_preview_shows_changed_rules_without_keys(server, admin, keys_file):
+    key = keys_file.read_text().strip()
+    server.options.write_text("EXCLUDE F USER jo\nLINGER F 60\n")
+    admin.submit("/console/reread")
+    server.options.write_text(f"LINGER F 60\nEXCLUDE F USER <al>\nGROUP g {key}\n")
+
+    text = admin.get_text("/console/reread")
+    assert "New rules EXCLUDE F USER <al> GROUP g *** Removed rules EXCLUDE F USER jo Seats" in text
+    assert key not in text

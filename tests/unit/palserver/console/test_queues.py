@@ -1,7 +1,5 @@
 """What the console says about queued checkouts."""
 
-from dataclasses import replace
-
 import pytest
 
 
@@ -67,15 +65,12 @@ def test_preview_ignores_queued_user_who_can_still_be_served(server, admin):
 
 
 @pytest.mark.usefixtures("full_pool")
-def test_preview_names_queued_user_if_access_key_is_first_or_removed(server, admin, tmp_path):
+def test_preview_names_queued_user_if_access_key_is_first_or_removed(server, admin, keys_file):
     warning = "1 queued user of F would be denied without a valid access key: jo@pc."
-    keys = tmp_path / "keys.txt"
     first, second = "5f1c" * 8, "e09a7b31" * 4
-    settings = replace(server.node.files.settings, access_keys=keys)
-    server.node.files = replace(server.node.files, settings=settings)
 
     for text, is_warned in ((first, True), (f"{first}\n{second}", False), (second, True)):
-        keys.write_text(text)
+        keys_file.write_text(text)
         assert (warning in admin.get_text("/console/reread")) == is_warned
         assert admin.submit("/console/reread").status == 200
         assert server.warnings("options") == []
