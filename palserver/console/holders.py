@@ -239,7 +239,7 @@ def _add_wait_reason(row: CheckoutRow, error: Mapping[str, Any]) -> CheckoutRow:
         return row._replace(wait_reason=f"{error['title']}.", wait_detail=error["detail"])
     if error["in_use"] + row.seats <= error["total"]:
         return row._replace(wait_reason="The free seats are kept for earlier queued checkouts.")
-    return row._replace(wait_reason=error["detail"])
+    return row._replace(wait_reason=f"{error['title']}: {error['detail']}")
 
 
 def _get_checkout_state(seat: SeatRecord, grant: SeatGrant) -> str:

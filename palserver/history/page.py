@@ -43,7 +43,7 @@ svg { min-width: 36rem; font-size: 13px; fill: currentColor }
 LEGEND = (
     '<p><span class="peak">&#9632;</span> Daily peak &emsp;<span class="short">&#9632;</span>'
     " Daily peak with a seat shortage &emsp;&#9679; Checkouts were queued"
-    " &emsp;<b>- - -</b> Licensed seats</p>"
+    " &emsp;<b>-&nbsp;-&nbsp;-</b>&nbsp;Licensed seats</p>"
 )
 
 

@@ -90,7 +90,7 @@ def test_busiest_features_are_charted_if_there_are_too_many(server, admin, monke
     server.advance(60)
 
     assert list_charts(admin) == ["F", "D"]
-    assert "one of the 3 more" in admin.get_text("/console/usage")
+    assert "has 3 more" in admin.get_text("/console/usage")
     assert list_charts(admin, feature="B") == ["B"]
 
 
