@@ -105,6 +105,18 @@ def test_summary_warns_if_unselected_triad_becomes_one_server(
     assert (f"all three servers of {TRIAD}" in capsys.readouterr().out) == is_reported
 
 
+@pytest.mark.parametrize(
+    "text, filters",
+    [("[License]\nSERVERNAME=\n", []), ("[Main]\nServerName=nas7\n", ["--from-host", "ash"])],
+)
+def test_listing_report_repeats_checks_of_skipped_files(ini, text, filters):
+    skipped = write_file("b.ini", text)
+    assert main([".", "--to", "1@new", "--check", "--report", "before.csv", *filters]) == 3
+    main(["--list", "before.csv", "--to", "1@new"])
+    assert "1@new" in ini.read_text()
+    assert skipped.read_text() == text
+
+
 def test_different_values_of_to_are_rejected(ini, capsys):
     with pytest.raises(SystemExit, match="2"):
         main([".", "--to", "1@a", "--to", "1@b", "--to", "1@c"])
