@@ -120,7 +120,7 @@ def _run_command(invocation: argparse.Namespace) -> int:
     argv = sys.argv[1:] if invocation.argv is None else invocation.argv
     child_args: list[str] = []
     if argv[:1] == ["exec"]:
-        from palclient.cli.exec import add_program_arguments, split_command_line
+        from palclient.cli.exec import split_command_line
 
         # Keep argparse away from the arguments of the program that `exec` runs.
         argv, child_args = split_command_line(argv)
@@ -135,6 +135,8 @@ def _run_command(invocation: argparse.Namespace) -> int:
     if not hasattr(options, "run"):
         parser.error("the following arguments are required: COMMAND")
     if child_args:
+        from palclient.cli.exec import add_program_arguments
+
         add_program_arguments(options, argv, child_args)
     try:
         code: int = options.run(options)
