@@ -90,7 +90,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         with _suspend_truststore_injection():
             arguments = _parse_args(argv)
-            arguments.execute(arguments)
+            exit_code: int | None = arguments.execute(arguments)
     except ServerNotRunningError as error:
         return _report_error(error, EXIT_NO_SERVER, argv)
     except ConfigError as error:
@@ -109,7 +109,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         if not _is_refused_algorithm(error):
             raise
         return _report_error(ConfigError(FIPS_MESSAGE, advice=FIPS_ADVICE), EXIT_USAGE, argv)
-    return 0
+    return exit_code or 0
 
 
 def _is_refused_algorithm(error: Exception) -> bool:

@@ -10,6 +10,7 @@ import sys
 from dataclasses import asdict
 from datetime import date
 from pathlib import Path
+from typing import Any
 
 from palclient.errors import ConfigError, PalError
 from palserver.cli.arguments import add_state_dir_argument, resolve_state_dir
@@ -17,7 +18,11 @@ from palserver.cli.progress import show_progress
 from palserver.history.groups import has_host_groups, load_groups
 from palserver.history.page import format_html
 from palserver.history.report import HistoryReport, build_report, format_csv, format_text
-from palserver.state_dir.admin_channel import ServerNotRunningError, send_command
+from palserver.state_dir.admin_channel import (
+    ServerNotRunningError,
+    ServerTimeoutError,
+    send_command,
+)
 from palserver.triad.replication import local_copy
 
 SUMMARY = "show peak usage, hours and denials by feature, user and day"
@@ -59,8 +64,11 @@ def _parse_date(text: str) -> str:
         ) from None
 
 
-def execute(arguments: argparse.Namespace) -> None:
-    """Build the usage report and output it. Also works while the server is stopped."""
+def execute(arguments: argparse.Namespace) -> int:
+    """Build the usage report and output it. Also works while the server is stopped.
+
+    Returns the exit code, which is 1 if some history could not be read.
+    """
     state_dir = resolve_state_dir(arguments)
     since = arguments.since or ""
     until = arguments.until or ""
@@ -68,20 +76,29 @@ def execute(arguments: argparse.Namespace) -> None:
         raise ConfigError(f"--since {since} is after --until {until}.", advice="Swap them.")
     _check_destinations(arguments)
     with show_progress("Building the report"):
-        report = _load_report(state_dir, since, until, by_group=arguments.by_group)
+        groups = load_groups(state_dir) if arguments.by_group else None
+        peer_history = _fetch_peer_history(state_dir, since, until, by_host=has_host_groups(groups))
+        report = build_report(state_dir, peer_history, since, until, groups)
     _output_report(report, arguments)
+    # Only a triad has gaps that are permanent. Those must not fail every later report.
+    is_partial = peer_history.get("is_partial", bool(peer_history["missing"]))
+    return 1 if is_partial else 0
 
 
-def _load_report(state_dir: Path, since: str, until: str, *, by_group: bool) -> HistoryReport:
-    groups = load_groups(state_dir) if by_group else None
+def _fetch_peer_history(
+    state_dir: Path, since: str, until: str, *, by_host: bool
+) -> dict[str, Any]:
     try:
-        by_host = has_host_groups(groups)
-        peer_history = send_command(state_dir, "history", since=since, until=until, hosts=by_host)
+        return send_command(state_dir, "history", since=since, until=until, hosts=by_host)
+    except ServerTimeoutError as error:
+        return {
+            "rows": [],
+            "missing": [f"Only this server's saved history is included. {error.message}"],
+        }
     except ServerNotRunningError:
         is_clustered = (state_dir / local_copy.LOCAL_COPY_FILE).exists()
         warning = "History from the other two servers is missing because this one is stopped."
-        peer_history = {"rows": [], "missing": [warning] if is_clustered else []}
-    return build_report(state_dir, peer_history, since, until, groups)
+        return {"rows": [], "missing": [warning] if is_clustered else []}
 
 
 def _output_report(report: HistoryReport, arguments: argparse.Namespace) -> None:

@@ -103,6 +103,7 @@ def test_remove_and_report_work_on_standby_and_survive_failover(triad):
     # On a stopped server, the report warns that it is incomplete.
     tertiary.stop()
     assert "other two servers" in users_and_gaps()[1][0]
+    assert tertiary.run_command("report").returncode == 1
 
 
 def test_removing_thousands_of_checkouts_causes_no_failover(triad):

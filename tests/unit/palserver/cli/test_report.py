@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from palserver.state_dir.admin_channel import ServerTimeoutError
 from palserver.triad.replication.local_copy import LOCAL_COPY_FILE
 
 
@@ -42,8 +43,34 @@ def test_stopped_server_reports_own_history_and_warns_if_in_triad(run_cli, serve
     result = run_cli("report")
     assert "ann" in result.out
     assert result.err == ""
+    assert result.exit_code == 0
+
     (state_dir / LOCAL_COPY_FILE).touch()
-    assert "other two servers" in run_cli("report").err
+    result = run_cli("report", "--json")
+    assert "other two servers" in result.err
+    assert json.loads(result.out)["users"]
+    assert result.exit_code == 1
+
+
+@pytest.mark.usefixtures("server")
+def test_timeout_gives_saved_history_and_fails_report(run_cli, send_command):
+    run_cli("report")  # Writes the history file.
+    send_command.side_effect = ServerTimeoutError("No response.")
+    result = run_cli("report")
+    assert "ann" in result.out
+    assert "No response." in result.err
+    assert result.exit_code == 1
+
+
+@pytest.mark.usefixtures("server")
+@pytest.mark.parametrize("is_partial, exit_code", [(True, 1), (False, 0)])
+def test_only_partial_history_fails_report(run_cli, send_command, is_partial, exit_code):
+    history = {"rows": [], "missing": ["A gap."], "is_partial": is_partial}
+    run_cli("report")  # Writes the history file.
+    send_command.side_effect = [history]
+    result = run_cli("report", "--csv=-")
+    assert '"ann"' in result.out
+    assert result.exit_code == exit_code
 
 
 @pytest.mark.usefixtures("server")
