@@ -238,11 +238,11 @@ def _merge_settings(base: Mapping[str, Any], overrides: Mapping[str, Any]) -> di
 
 
 def _read_settings_file(
-    cli_values: Mapping[str, Any], warnings: list[str] | None = None
+    cli_values: Mapping[str, Any], misplaced: list[ConfigError] | None = None
 ) -> dict[str, Any]:
     if "config" not in cli_values:
         return {}
-    return settings_file.read(cli_values["config"], build_parser(), warnings)
+    return settings_file.read(cli_values["config"], build_parser(), misplaced)
 
 
 def read_explicit_settings(arguments: argparse.Namespace) -> dict[str, Any]:
@@ -274,8 +274,8 @@ def _resolve_settings(
             cli_values = {k: v for k, v in cli_values.items() if k == "state_dir"}
             overridden = ()
         cli_values = _merge_settings(cli_values, extra_values)
-    file_warnings: list[str] = []
-    file_values = _read_settings_file(cli_values, file_warnings)
+    misplaced: list[ConfigError] = []
+    file_values = _read_settings_file(cli_values, misplaced)
     values = _merge_settings(file_values, cli_values)
     if values.get("etcd"):
         if "config" in cli_values and "etcd_program" in cli_values:
@@ -302,7 +302,7 @@ def _resolve_settings(
         license=first_license,
         more_licenses=tuple(more_licenses),
         overridden=overridden,
-        origin=SettingsOrigin(cli_values.keys(), ignored_keys, reload, file_warnings),
+        origin=SettingsOrigin(cli_values.keys(), ignored_keys, reload, misplaced),
     )
 
 

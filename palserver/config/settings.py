@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from palclient.errors import ConfigError
 from palserver.model.timing import HOUR_S
 
 DEFAULT_TTL_S = 120.0
@@ -43,13 +44,13 @@ class SettingsOrigin(NamedTuple):
         overridden_keys: The INI keys that the command line overrides with a different value.
         reload: Reloads the settings file. Takes extra command-line arguments, which override the
             original ones. Blocks, and raises ConfigError.
-        file_warnings: The warnings about misplaced keys in the settings file.
+        misplaced_keys: An error for each key that is ignored because it is in no section.
     """
 
     flags: Collection[str]
     overridden_keys: Sequence[str]
     reload: Callable[[Sequence[str]], Settings]
-    file_warnings: Sequence[str] = ()
+    misplaced_keys: Sequence[ConfigError] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -115,19 +116,23 @@ class Settings:
 
     @property
     def override_warnings(self) -> list[str]:
-        """A warning for each key in the settings file that is misplaced, or that a flag overrides.
+        """A warning for each key in the settings file that a flag overrides.
 
         ``state-dir`` is skipped, because `lint_state_dir` has a more specific warning.
         """
         if not self.origin:
             return []
-        overrides = [
+        return [
             f"{key} in {self.config} has no effect because a command-line flag overrides it."
             " For a service, rerun `palserver service --install` without that flag."
             for key in self.origin.overridden_keys
             if key != "state-dir"
         ]
-        return [*self.origin.file_warnings, *overrides]
+
+    def reject_misplaced_keys(self) -> None:
+        """Raise ConfigError for a key in no section. A start only warns, so that it serves."""
+        if self.origin and self.origin.misplaced_keys:
+            raise self.origin.misplaced_keys[0]
 
     def is_controlled_by_ini(self, key: str) -> bool:
         """Return whether there is a settings file, and no flag overrides its ``key``."""

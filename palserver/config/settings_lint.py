@@ -13,7 +13,7 @@ from pathlib import Path
 
 from palclient.text.excerpt import format_excerpt
 from palclient.text.lexical import parse_ipv6
-from palserver.config.settings import INI_KEYS, Settings
+from palserver.config.settings import INI_KEYS, Settings, strip_directories
 from palserver.model.alerts import Alert
 
 _SEPARATE_LINES_ADVICE = "Make sure that each setting is on its own line."
@@ -31,7 +31,10 @@ def is_bare_host(text: str) -> bool:
 
 
 def lint_settings(settings: Settings) -> Iterator[Alert]:
-    """Yield warnings about likely typos in ``alias``, ``etcd-prefix`` and ``state-dir``."""
+    """Yield warnings about misplaced keys, and typos in alias, etcd-prefix and state-dir."""
+    for error in settings.origin.misplaced_keys if settings.origin else ():
+        text = strip_directories(f"{error.message} {error.advice}", settings)
+        yield Alert(kind="flags", text=text)
     for alias in settings.alias:
         if not is_bare_host(alias):
             # Clients can see the warning, so redact any credentials in a URL.
