@@ -26,7 +26,7 @@ SERVICE_STATE_DIR = (
 """The state directory of a service that runs under a dedicated account."""
 
 _STATE_DIR_ADVICE = "Set --state-dir to a directory that is on a local disk and owned by this user."
-_DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
+DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 _MIN_FREE_BYTES = 256 * 1024  # Roughly what a server writes when it opens its databases.
 
 
@@ -87,7 +87,7 @@ def check_free_space(state_dir: Path) -> list[Alert]:
     try:
         _test_free_space(_find_nearest_existing(state_dir))
     except OSError as error:
-        if error.errno in _DISK_FULL_ERRNOS:
+        if error.errno in DISK_FULL_ERRNOS:
             text = (
                 f"The server could not store seats because the disk of the state directory"
                 f" {state_dir} is full: {explain(error)}. Free some space before you start it."

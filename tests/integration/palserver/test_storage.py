@@ -141,6 +141,22 @@ def test_full_disk_blocks_new_grants_but_not_renewals(server):
     assert server.start().pool()["in_use"] == 2
 
 
+@pytest.mark.long
+@needs_linux("prlimit")
+def test_idle_server_reports_full_disk_and_recovers(server):
+    from resource import RLIM_INFINITY, RLIMIT_FSIZE, prlimit
+
+    held_id = server.start().checkout().body["id"]
+    prlimit(server.process.pid, RLIMIT_FSIZE, (0, RLIM_INFINITY))
+    wait_until(lambda: server.request("GET", "/healthz").status == 503, "a failed check", 30)
+    assert any("disk is full" in warning["text"] for warning in server.status()["warnings"])
+    assert server.renews(held_id)
+
+    prlimit(server.process.pid, RLIMIT_FSIZE, (RLIM_INFINITY, RLIM_INFINITY))
+    wait_until(lambda: server.request("GET", "/healthz").status == 200, "the recovery")
+    assert "store" not in [warning["kind"] for warning in server.status()["warnings"]]
+
+
 def run_sql(path, statement):
     """Execute SQL on the SQLite database at ``path``."""
     with closing(sqlite3.connect(path)) as db:
