@@ -7,6 +7,7 @@ that etcd's members present.
 from __future__ import annotations
 
 import ssl
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 
@@ -44,7 +45,9 @@ class EtcdCaMonitor:
 
 def _read_peer_chain(connection: ssl.SSLObject) -> bytes:
     """Return the PEM certificates that the server has sent so far."""
-    # SSLObject only has this method from Python 3.13.
+    if sys.version_info >= (3, 13):
+        return "".join(map(ssl.DER_cert_to_PEM_cert, connection.get_unverified_chain())).encode()
+    # Earlier versions publish only the leaf, which omits the intermediate CAs.
     chain = connection._sslobj.get_unverified_chain()  # type: ignore[attr-defined]  # noqa: SLF001
     return "".join(certificate.public_bytes() for certificate in chain or ()).encode()
 
