@@ -130,7 +130,6 @@ def test_expiry_warning_points_to_renewal_that_was_only_copied(server, terms):
     assert "Install a new one" in read_warnings(server)
 
     server.run(write_orders(server, [OLD], [f"{RENEWAL} {terms}"]).admin.file_monitor.poll())
-    server.advance(10)
     assert read_warnings(server).endswith("is on disk. Run `palserver reread` to load it.")
 
 
