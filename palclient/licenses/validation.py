@@ -28,12 +28,10 @@ from palclient.licenses.file.signing import SignatureStatus, check_signature, pa
 from palclient.licenses.options.enforcement import check_options_enforced
 from palclient.licenses.options.reader import OptionsFile
 from palclient.licenses.options.void_rules import check_options
+from palclient.licenses.seat_limit import MAX_POOL_SEATS, SEAT_LIMIT_ADVICE, find_oversized_orders
 from palclient.text.diagnostics import Diagnostic, DiagnosticLog, Token, sorted_diagnostics
 from palclient.text.excerpt import format_excerpt
 from palclient.text.pacing import paced
-
-MAX_POOL_SEATS = 10_000_000
-"""The most seats that one feature may have. A server stores one bit for each seat."""
 
 RESTORE_ADVICE = (
     "Restore the file as the publisher sent it; only hosts, ports and paths may be changed."
@@ -127,10 +125,11 @@ def validate_files(
             unverified_reason = f"{error.message} {error.advice}"
     additive_lines = tuple(line for line in served.features if line.line not in served.rivals)
     _check_pools(replace(served, features=additive_lines), log)
-    checked_numbers = {line.line for line in additive_lines}
+    paired = replace(joined, pasted_packages=served.pasted_packages)
+    checked_numbers = {line.line for line in (*additive_lines, *find_oversized_orders(paired))}
     # Check the other lines individually, since their seats do not add up. A line that is not served
     # today may be served later, when no administrator is watching for errors.
-    packages = PackageIndex(replace(joined, pasted_packages=served.pasted_packages))
+    packages = PackageIndex(paired)
     for line in joined.features:
         if line.line not in checked_numbers and not line.is_expired(today):
             _check_pools(packages.isolate(line), log)
@@ -266,11 +265,7 @@ def _check_pools(served: LicenseFile, log: DiagnosticLog) -> None:
         seats[name] += entitlement.count + entitlement.overdraft
         if seats[name] > MAX_POOL_SEATS:
             message = f"{format_excerpt(name)} has {seats[name]} seats."
-            advice = (
-                f"A server supports at most {MAX_POOL_SEATS:,} seats per feature. Ask the publisher"
-                " for a license with fewer seats."
-            )
-            log.error(Token(line=entitlement.line.line), message, advice)
+            log.error(Token(line=entitlement.line.line), message, SEAT_LIMIT_ADVICE)
     is_header_only = not (served.features or served.use_server or served.errors)
     if served.servers and served.vendors and is_header_only:
         advice = "Use the complete license file for the server, as the publisher sent it."

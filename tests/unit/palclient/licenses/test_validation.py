@@ -224,6 +224,39 @@ def test_pasted_feature_line_ranks_as_overlapping_order(terms):
 
 
 @pytest.mark.parametrize(
+    "pasted_lines, seats",
+    [
+        (["FEATURE CAM acme 1.0 permanent 99999999"], 5),
+        (["FEATURE CAM acme 1.0 31-dec-2029 99999999"], 5),
+        (["FEATURE CAM acme 1.0 permanent 99999999 START=1-jan-2031"], 5),
+        (["FEATURE CAM acme 1.0 permanent 9999999 OVERDRAFT=2"], 5),
+        (["FEATURE CAM acme 1.0 permanent 9999999", "INCREMENT CAM acme 1.0 permanent 2"], 7),
+        (['PACKAGE CAM acme 2.0 COMPONENTS="A:1:4000000"', "FEATURE CAM acme 2.0 permanent 3"], 5),
+    ],
+    ids=["preferred", "expired", "waiting", "overdraft", "with-add-on", "component"],
+)
+def test_pasted_line_with_too_many_seats_is_ignored_with_warning(pasted_lines, seats):
+    """An error would stop a server that 0.18.0 runs, because that ignores every pasted line."""
+    pasted = make_signed_license(KEY, HEADER, *pasted_lines).removeprefix(HEADER)
+    result = validate_texts(FIVE_SEAT_LICENSE + pasted)
+    assert count_seats(result) == {"CAM": seats}
+    assert "at most 10,000,000" in format_findings(result)
+
+
+def test_pasted_replacement_with_too_many_seats_is_an_error():
+    line = "FEATURE CAM acme 1.0 permanent 99999999 SUPERSEDE ISSUED=1-jan-2030"
+    pasted = make_signed_license(KEY, HEADER, line).removeprefix(HEADER)
+    (error,) = validate_texts(FIVE_SEAT_LICENSE + pasted).errors
+    assert "at most 10,000,000" in error.text
+
+
+def test_pasted_line_may_reach_seat_limit():
+    pasted = make_signed_license(KEY, HEADER, "FEATURE CAM acme 1.0 permanent 10000000")
+    result = validate_texts(FIVE_SEAT_LICENSE + pasted.removeprefix(HEADER))
+    assert count_seats(result) == {"CAM": 10_000_000}
+
+
+@pytest.mark.parametrize(
     "first_part, is_pasted",
     [(FIVE_SEAT_LICENSE, True), ("SERVER lic2 ANY 27000\n", False)],
     ids=["whole-license", "server-line"],
