@@ -1,4 +1,4 @@
-"""Real clients for ``outage.py``, running the current palclient or an earlier release.
+"""Real clients for ``outage.py``, running the current palclient or the latest release.
 
 The process checks out its seats and prints ``ready``. After a line on stdin, it waits until every
 lease has been renewed or lost, and prints the number lost.

@@ -1,8 +1,4 @@
-"""``options.json``: the last good options file, whose rules apply if that file is lost.
-
-The rules share one record with the file's name. Older releases replace the whole record when the
-administrator drops the rules, so dropped rules cannot return after a downgrade and an upgrade.
-"""
+"""``options.json``: the last good options file, whose rules apply if that file is lost."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from tests.support.processes.servers import ServerProcess
 def test_frequently_polling_client_does_not_overtake_in_queue(tmp_path):
     """A freed seat goes to the first waiter, even if the second one polls the server sooner.
 
-    The first waiter polls rarely, like an older release or a client that has waited long.
+    The first waiter polls rarely, like a client that has waited long.
     """
     with ServerProcess(tmp_path) as server, ThreadPoolExecutor() as executor:
         server.write_license(F="permanent 1")  # one seat

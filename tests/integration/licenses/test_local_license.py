@@ -208,7 +208,7 @@ def test_lease_is_lost_when_license_expires(local_license, monkeypatch):
 
 
 def test_usage_record_in_newer_format_blocks_trial_and_is_not_overwritten(local_license):
-    """After a downgrade, overwriting a record that cannot be parsed would restart the trial."""
+    """Overwriting the record of an application with a newer palclient would restart the trial."""
     local_license.write_trial("CAM")
     # The first checkout creates the trial's usage record.
     checkout_expiry_date(local_license)

@@ -250,7 +250,7 @@ def test_running_client_keeps_key_when_new_ini_does_not_apply(server, tmp_path, 
 
 @pytest.mark.long(each_python=True)
 def test_malformed_key_is_only_warning_unless_server_requires_key(server, tmp_path, caplog):
-    """An application written for 0.2.0 may use LICENSE_ACCESS_KEY for its own purposes."""
+    """An application may use LICENSE_ACCESS_KEY for its own purposes."""
     malformed_line = f"\nLICENSE_ACCESS_KEY={VALID_KEY} für Köln"
     with ServerProcess(tmp_path / "open") as open_server:
         ini = write_ini(tmp_path, open_server.start(), malformed_line)

@@ -206,7 +206,7 @@ def test_reverting_all_servers_to_snapshots_warns_and_client_recovers(signed_tri
         wait_until(lambda: "master as outdated" in warnings(), "the warning", TRIAD_TIMEOUT_S)
         wait_until(lambda: lease.valid and lease.grant.term < term, "the recovery", TRIAD_TIMEOUT_S)
 
-        # Older clients do not recover automatically. The remedy for them is to rebuild etcd.
+        # Clients behind a load balancer do not recover. The remedy for them is to rebuild etcd.
         signed_triad.close()
         for node in signed_triad.nodes:
             shutil.rmtree(node.state_dir / "etcd")

@@ -385,7 +385,7 @@ def test_client_license_omits_private_text_and_still_verifies():
 def test_client_license_lists_newer_package_first_after_old_one_expires(server):
     """Two orders define package S with different components.
 
-    For the sake of old clients, the license text sent to them must list a valid definition first.
+    Relaying compares the license text, so its order must be that of the previous release.
     """
     server.add_order("a", 'PACKAGE S 1.0 COMPONENTS="F OLD"', "INCREMENT S 1.0 1-mar-2030 1")
     server.add_order(

@@ -505,7 +505,7 @@ def test_conversion_to_lease_leaves_users_existing_group_intact():
 
 
 def test_shared_seat_has_its_usual_group_name_only_while_not_borrowed():
-    """Older releases let new checkouts join a group by that name."""
+    """New checkouts look up a group by that name, and must not join a borrowed seat."""
     master = DispatcherHarness(ONE_SEAT_SHARED_BY_USER)
     master.checkout("held")
     master.checkout("guest")

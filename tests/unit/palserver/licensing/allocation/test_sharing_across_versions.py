@@ -76,7 +76,7 @@ def test_newer_seat_is_available_once_group_stops_using_that_version(kind):
 
 
 def test_group_is_renamed_when_it_moves_to_another_line():
-    """Older servers in the same triad decide by the group's name alone who may share its seat."""
+    """The name is stored, and each server of a triad must derive the same one."""
     master = MultiLicenseDispatcherHarness(
         [license_line("1.0", seats=1), license_line("2.0", seats=1, kind="INCREMENT")]
     )

@@ -174,7 +174,7 @@ def test_rule_after_stray_backslash_is_parsed_with_warning(line):
     ],
 )
 def test_name_that_cannot_match_gives_warning_with_line_number(line, expected_text):
-    """It must not be an error, because earlier releases accepted such files."""
+    """It must not be an error, which would stop a working site at its next restart."""
     (problem,) = read_options_file(b"GROUP staff ann bob\n" + line).problems
     assert problem.line == 2
     assert problem.severity == "warning"

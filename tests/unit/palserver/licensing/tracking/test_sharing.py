@@ -292,7 +292,6 @@ def test_larger_member_inherits_seats_ahead_of_member_with_newer_version():
 
 
 def test_group_on_two_lines_is_named_after_older_version():
-    """Older releases let any checkout up to the name's version join the group."""
     master = make_pool("1 permanent 1 DUP_GROUP=U", "2 permanent 1 DUP_GROUP=U")
     master.checkout("a")
     v1_name = master.table.first_seat("a").grant.group

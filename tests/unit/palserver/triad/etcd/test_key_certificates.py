@@ -76,7 +76,7 @@ def test_derived_certificates_never_expire():
 
 
 def test_derived_certificates_are_identical_across_releases():
-    """The digests come from release 0.5.0, whose etcd members must work with later ones."""
+    """During a rolling upgrade, each etcd member must accept the other release's certificates."""
     keys = [Ed25519PrivateKey.from_private_bytes(bytes([number]) * 32) for number in (1, 2, 3)]
     public_keys = [key.public_key().public_bytes_raw().hex() for key in keys]
     # A repeated key must make no difference.
