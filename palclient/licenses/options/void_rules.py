@@ -40,12 +40,14 @@ class VoidRule(NamedTuple):
     """A rule or group member that has no effect.
 
     ``identity`` stays the same if the line moves, or if its spacing or comment changes.
+    ``unknown_feature`` is the rule's feature, if the license does not have it.
     """
 
     identity: str
     line: int
     message: str
     advice: str
+    unknown_feature: str = ""
 
 
 def find_void_rules(
@@ -67,7 +69,9 @@ def find_void_rules(
             mistake = find_name_mistake(rule.keyword, rule.type, rule.name, groups)
         if mistake:
             identity = ascii(astuple(replace(rule, line=0)))
-            void_rules.append(VoidRule(identity, rule.line, *mistake))
+            feature = rule.feature or ""
+            unknown_feature = "" if checker.features.find(feature) else feature
+            void_rules.append(VoidRule(identity, rule.line, *mistake, unknown_feature))
     for group in options.groups:
         for member in paced(group.members):
             if mistake := find_name_mistake(group.kind, MEMBER_TYPES[group.kind], member, groups):

@@ -101,6 +101,24 @@ def test_valid_rule_is_parsed(text: str, rule: OptionRule) -> None:
     assert parse_single_rule(text) == rule
 
 
+@pytest.mark.parametrize(
+    "text, names",
+    [
+        ("EXCLUDE f USER eve #123", ["eve"]),
+        ("EXCLUDE f USER eve #123 Ann\u2019s request", ["eve"]),
+        ("EXCLUDE f USER #123 #4 is a name", ["#123"]),
+        ("GROUP g ann #123 bob has left \\\n  cy", ["ann", "cy"]),
+        ("GROUP #1 #2 ann", ["#2", "ann"]),
+        ("GROUP g #1 #2 #3", ["#1", "#2", "#3"]),
+    ],
+)
+def test_numbered_comment_follows_complete_option(text: str, names: list[str]) -> None:
+    options = read_options_file(text.encode())
+    assert options.problems == ()
+    members = [member for group in options.groups for member in group.members]
+    assert [rule.name for rule in options.rules] + members == names
+
+
 def test_trailing_comment_is_ignored() -> None:
     """A quoted "#" or a ";" starts none."""
     text = 'GROUP a ann # the boss\nINCLUDE f USER ann # too\nEXCLUDE f USER "#ann"\n; another\n'
