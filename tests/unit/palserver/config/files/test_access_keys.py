@@ -75,12 +75,23 @@ def test_generated_keys_are_not_skipped(config_dir):
     assert len(read_access_keys(config_dir.write("keys", "\n".join(keys))).hashes) == len(keys)
 
 
-def test_site_whose_only_key_looks_like_heading_still_restarts(config_dir):
-    path = config_dir.write("keys", "[design-office-keys]")
+@pytest.mark.parametrize("line", ["-" * 20, "[design-office-keys]", f";{ACCESS_KEY}"])
+def test_restart_with_only_skipped_lines_admits_nobody(config_dir, line):
+    path = config_dir.write("keys", line)
     with pytest.raises(ConfigError, match="no access keys"):
         config_dir.load(access_keys=path)
     (config_dir.state_dir / "lock").touch()
-    assert config_dir.load(access_keys=path).access_keys == {hash_access_key(path.read_bytes())}
+    files = config_dir.load(access_keys=path)
+    assert files.access_keys  # Without any, no key would be required.
+    assert hash_access_key(line.encode()) not in files.access_keys
+    assert any("every checkout is denied" in alert.text for alert in files.alerts)
+
+
+def test_restart_keeps_only_key_if_it_is_base64_with_leading_slashes(config_dir):
+    key = "//" + "aB3" * 10
+    (config_dir.state_dir / "lock").touch()
+    files = config_dir.load(access_keys=config_dir.write("keys", f"{'-' * 20}\n{key}"))
+    assert files.access_keys == {hash_access_key(key.encode())}
 
 
 @pytest.mark.parametrize(
