@@ -28,7 +28,7 @@ from palserver.config.files.options_tracker import OptionsRecord, has_rules, rea
 from palserver.config.settings import Settings, strip_directories
 from palserver.model.alerts import Alert
 
-_DROP_ADVICE = "To run without rules, run `palserver reread --force` with no other change pending."
+_FORCE_STEP = "run `palserver reread --force` with no other change pending."
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,7 +92,8 @@ class OptionsSource:
         effect = "The last good rules remain in force." if self.saved else "Its rules do not apply."
         sentences = [self.fault, effect, f"{self.advice} and run `palserver reread`."]
         if not self.is_invalid:
-            sentences.append(_DROP_ADVICE)
+            goal = f"use {Path(self.path).name}" if has_rules(self.on_disk) else "run without rules"
+            sentences.append(f"To {goal}, {_FORCE_STEP}")
         yield Alert(
             kind="options", text=strip_directories(" ".join(sentences), settings, self.path)
         )
@@ -115,9 +116,10 @@ def read_options_source(settings: Settings, licenses: Sequence[LicenseFile]) -> 
         error = read_error
         if not isinstance(error.__cause__, FileNotFoundError):
             source = replace(source, read_error=error)
-    if not source.is_invalid and not _looks_emptied(source.on_disk):
-        return source
     record = read_options_record(settings.state_dir)
+    is_leftover = not settings.options and _is_leftover(source, record, licenses)
+    if not (source.is_invalid or is_leftover or _looks_emptied(source.on_disk)):
+        return source
     saved = _parse_saved_rules(record)
     is_known_to_have_no_rules = record.path == path and not record.name
     if error and not saved and (source.read_error or not is_known_to_have_no_rules):
@@ -125,7 +127,10 @@ def read_options_source(settings: Settings, licenses: Sequence[LicenseFile]) -> 
     is_unchanged = source.on_disk and saved and source.on_disk.text == saved.text
     if not record.name or is_unchanged:
         return source
-    fault, advice = _explain_fault(source, record, licenses)
+    if is_leftover and not saved:
+        return source
+    lost_source = OptionsSource() if is_leftover else source
+    fault, advice = _explain_fault(lost_source, record, licenses)
     return replace(source, fault=fault, advice=advice, saved=saved)
 
 
@@ -139,6 +144,23 @@ def find_ambiguous_names(options: OptionsFile) -> Iterator[VoidRule]:
         if name and not name.isascii():
             message = f"{format_excerpt(name)} is ambiguous, because the file is not UTF-8."
             yield VoidRule(name, line, message, "Save the file as UTF-8.")
+
+
+def _is_leftover(
+    source: OptionsSource, record: OptionsRecord, licenses: Sequence[LicenseFile]
+) -> bool:
+    """Return whether a template or outdated ``VENDOR.opt`` has displaced the site's own file.
+
+    That happens when a renewal lacks the site's ``OPTIONS=``. Blocks.
+    """
+    _, default_paths = list_options_files(licenses)
+    if source.is_invalid or source.path not in default_paths or not record.text:
+        return False
+    with suppress(OSError):
+        default = Path(source.path)
+        is_older = default.stat().st_mtime < Path(record.path).stat().st_mtime
+        return not default.samefile(record.path) and (is_older or not has_rules(source.on_disk))
+    return False
 
 
 def _looks_emptied(options: OptionsFile | None) -> bool:

@@ -1,6 +1,7 @@
 """The last good rules stay in force while the options file is unusable."""
 
 import json
+import os
 
 import pytest
 
@@ -115,6 +116,29 @@ def test_renewal_without_options_keyword_keeps_rules(server):
     restart(server)
     assert "OPTIONS=" in server.warnings("options")[0]
     assert is_eve_excluded(server)
+
+
+@pytest.mark.parametrize(
+    "text, age_s, is_kept",
+    [
+        ("# The publisher's template.", -60, True),
+        ("EXCLUDE F USER bob", 60, True),
+        ("EXCLUDE F USER bob", -60, False),
+    ],
+)
+def test_renewal_without_options_keyword_ignores_leftover_default(server, text, age_s, is_kept):
+    default = server.options
+    name_options_in_license(server, "site.opt")
+    default.write_text(text)
+    modified_s = server.options.stat().st_mtime - age_s
+    os.utime(default, (modified_s, modified_s))
+    server.write_license("1.0 permanent 9")
+    assert ("site.opt is no longer read" in reread(server)) == is_kept
+    restart(server)
+    assert is_eve_excluded(server) == is_kept
+    reread(server, force=True)
+    restart(server)
+    assert not is_eve_excluded(server)
 
 
 @pytest.mark.parametrize("is_named", [False, True])
