@@ -2,10 +2,11 @@
 
 Modules:
 
-    impact          the entry point, `assess_change`
-    comparison      changes to seats, keys and certificates
-    license_diff    changes to all other license fields
-    reread_plan     which changed settings need a restart
-    preview         the changed rules and file digest of a reread's preview
-    config_history  the last active configuration, stored across restarts
+    impact               the entry point, `assess_change`
+    comparison           changes to seats, keys and certificates
+    feature_resemblance  whether a rule's feature is misspelled or was renamed
+    license_diff         changes to all other license fields
+    reread_plan          which changed settings need a restart
+    preview              the changed rules and file digest of a reread's preview
+    config_history       the last active configuration, stored across restarts
 """

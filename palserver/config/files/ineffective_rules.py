@@ -26,12 +26,14 @@ class IneffectiveRule(NamedTuple):
             if no harm is done, as by a rule for another server's feature.
         detail: The cause and the cure.
         is_upcoming: Whether the rule only loses its effect when a waiting renewal starts.
+        unknown_feature: The rule's feature in lowercase, if the license does not have it.
     """
 
     key: str
     summary: str = ""
     detail: str = ""
     is_upcoming: bool = False
+    unknown_feature: str = ""
 
 
 def find_ineffective_rules(
@@ -85,7 +87,12 @@ def _describe(
     void: VoidRule, options: OptionsFile, effect: str = "would have no effect"
 ) -> IneffectiveRule:
     summary = f"A rule in line {void.line} of {Path(options.path or '').name} {effect}."
-    return IneffectiveRule(_make_key(void.identity), summary, f"{void.message} {void.advice}")
+    return IneffectiveRule(
+        _make_key(void.identity),
+        summary,
+        f"{void.message} {void.advice}",
+        unknown_feature=void.unknown_feature.lower(),
+    )
 
 
 def _make_key(identity: str) -> str:

@@ -92,6 +92,13 @@ def test_waiting_renewal_that_will_void_rule_is_problem(site):
     assert "no effect by 2030-06-01" in problem
 
 
+def test_waiting_renewal_that_renames_feature_is_problem(site):
+    old = stored_summary(site)
+    site.write_license(RENEWAL.replace("SKETCH", "SKETCH2") + "=SKETCH", name="b.lic")
+    (problem,) = list_problems(old, site)
+    assert "Did you mean SKETCH2?" in problem
+
+
 @pytest.mark.parametrize("version", ["1.0", "2.0"])
 def test_new_rule_for_current_or_waiting_line_is_accepted(site, version):
     site.write_license(RENEWAL, name="b.lic")
@@ -108,6 +115,35 @@ def test_rule_for_other_servers_feature_blocks_nothing(site):
     old = stored_summary(site)
     site.write_license(SKETCH, "FEATURE RENDER2 acme 1.0 permanent 2")
     assert list_problems(old, site) == []
+
+
+@pytest.mark.parametrize(
+    "licensed, written, is_problem",
+    [
+        ("CAD", "CAM", False),
+        ("RISK_IND80", "RISK_PRO80", False),
+        ("DRAW", "DRAFT", False),
+        ("CAD", "CDA", True),
+        ("CAD", "CAD_PRO", True),
+        ("CAD2", "cad1", True),
+        ("SOLVER", "SOLVR", True),
+    ],
+)
+def test_new_rule_is_problem_if_misspelled_but_not_for_sibling(site, licensed, written, is_problem):
+    site.write_license(SKETCH, f"FEATURE {licensed} acme 1.0 permanent 2")
+    old = stored_summary(site)
+    site.write("acme.opt", f"EXCLUDE {written} USER eve")
+    assert bool(list_problems(old, site)) == is_problem
+
+
+@pytest.mark.parametrize("successor, is_problem", [("SKETCH_PRO", True), ("RENDER", False)])
+def test_renewal_may_drop_feature_with_rule_but_not_rename_it(site, successor, is_problem):
+    """The rule was never meant for SKETCH, which was licensed all along."""
+    site.write_license(SKETCH, "FEATURE SKETCH_3D acme 1.0 permanent 2")
+    site.write("acme.opt", "EXCLUDE sketch_3d USER eve")
+    old = stored_summary(site)
+    site.write_license(SKETCH, f"FEATURE {successor} acme 1.0 permanent 2")
+    assert bool(list_problems(old, site)) == is_problem
 
 
 def test_summary_of_previous_release_knows_no_void_rules(site):
