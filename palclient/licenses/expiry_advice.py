@@ -65,22 +65,22 @@ class ExpiryAdvisor:
         for feature in features:
             advice = self.explain_replacement(feature, last_day, today)
             if advice is None:
-                is_on_disk = (
-                    on_disk and on_disk.explain_replacement(feature, last_day, today) is not None
-                )
+                is_on_disk = on_disk and self._is_replaced_by(on_disk, feature, last_day, today)
                 advice = _ON_DISK_ADVICE if is_on_disk else renewal_advice
             if advice:
                 groups[advice].append(feature)
         for advice, names in groups.items():
             if advice == renewal_advice and last_day < today:
-                yield names, f"{advice} {self._advise_deletion(names, today)}".rstrip()
+                # A file that is in use may have been overwritten with another order.
+                deletion = (on_disk or self).advise_deletion(names, today)
+                yield names, f"{advice} {deletion}".rstrip()
             else:
                 yield names, advice
 
     def explain_replacement(self, feature: str, last_day: date, today: date) -> str | None:
         """Say how the next order falls short. Return "" if it does not, or None without one."""
         lines = self._lines.get(feature, [])
-        ending = [line for line in lines if last_day in (line.expiry, self._last_day(line))]
+        ending = self.list_ending_lines(feature, last_day)
         if ending and all(map(self._is_replaced_in_time, ending)):
             return ""
         start = min(self._find_successor_starts(lines, ending, last_day, today), default=None)
@@ -92,6 +92,29 @@ class ExpiryAdvisor:
                 " then, contact the publisher."
             )
         return _SMALLER_ADVICE if today <= last_day else ""
+
+    def list_orders_after(self, feature: str, day: date) -> set[FeatureLine]:
+        """Return the feature's servable lines that outlast ``day``, without line numbers."""
+        return {
+            replace(line, line=0)
+            for line in self._lines.get(feature, ())
+            if line.line in self._servable and self._last_day(line) > day
+        }
+
+    def _is_replaced_by(
+        self, on_disk: ExpiryAdvisor, feature: str, last_day: date, today: date
+    ) -> bool:
+        """Return whether a replacement is on disk, next to the ending lines or instead of them."""
+        if on_disk.explain_replacement(feature, last_day, today) is not None:
+            return True
+        was_overwritten = not on_disk.list_ending_lines(feature, last_day)
+        new_orders = on_disk.list_orders_after(feature, last_day)
+        return was_overwritten and bool(new_orders - self.list_orders_after(feature, last_day))
+
+    def list_ending_lines(self, feature: str, last_day: date) -> list[FeatureLine]:
+        """Return the feature's lines that expire or are superseded after ``last_day``."""
+        lines = self._lines.get(feature, [])
+        return [line for line in lines if last_day in (line.expiry, self._last_day(line))]
 
     def _last_day(self, line: FeatureLine) -> date:
         """Return the last day before a line expires or is superseded."""
@@ -129,7 +152,7 @@ class ExpiryAdvisor:
             ):
                 yield start
 
-    def _advise_deletion(self, features: list[str], today: date) -> str:
+    def advise_deletion(self, features: list[str], today: date) -> str:
         """Name the files of the features' ended lines, without directories: clients can read it."""
         targets: dict[str, None] = {}
         for line in (line for feature in features for line in self._lines.get(feature, ())):

@@ -133,6 +133,30 @@ def test_expiry_warning_points_to_renewal_that_was_only_copied(server, terms):
     assert read_warnings(server).endswith("is on disk. Run `palserver reread` to load it.")
 
 
+@pytest.mark.parametrize("kind", ["FEATURE", "INCREMENT"])
+def test_expiry_warning_points_to_renewal_that_overwrote_license(server, kind):
+    write_orders(server, [OLD.replace("FEATURE", kind)]).start()
+    server.run(write_orders(server, [RENEWAL.replace("FEATURE", kind)]).admin.file_monitor.poll())
+    assert "Its replacement is on disk" in read_warnings(server)
+    assert "Install a new one" not in read_warnings(server)
+
+
+def test_deleted_order_does_not_make_remaining_one_its_replacement(server):
+    add_on = "INCREMENT F 1.0 permanent 1"
+    write_orders(server, [OLD, add_on]).start()
+    server.run(write_orders(server, [add_on]).admin.file_monitor.poll())
+    assert "Install a new one" in read_warnings(server)
+
+
+def test_warning_does_not_say_to_delete_file_that_new_order_overwrote(server):
+    write_orders(server, [RENEWAL], [ADD_ON]).start()
+    server.advance(20 * DAY_S)
+    write_orders(server, [RENEWAL], ["FEATURE H 1.0 permanent 1"])
+    server.run(server.admin.file_monitor.poll())
+    assert "expired on" in read_warnings(server)
+    assert "delete" not in read_warnings(server)
+
+
 @pytest.mark.parametrize(
     "other_lines, target",
     [([], "1.lic"), (["FEATURE H 1.0 permanent 1"], "its expired lines in 1.lic")],
