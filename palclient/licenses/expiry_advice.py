@@ -9,7 +9,12 @@ from datetime import date
 
 from palclient.licenses.file.feature_lines import FeatureLine
 from palclient.licenses.file.model import LicenseFile
-from palclient.licenses.file.packages import PackageIndex, iter_enabled_packages, iter_entitlements
+from palclient.licenses.file.packages import (
+    PackageIndex,
+    iter_enabled_packages,
+    iter_entitlements,
+    pair_pasted_packages,
+)
 from palclient.licenses.file.supersede import find_superseding_lines, get_start_date
 from palclient.licenses.overlapping_orders import can_be_served
 from palclient.licenses.versions import version_key
@@ -30,7 +35,8 @@ class ExpiryAdvisor:
         """Index all lines of a server's files, including those that are not served today."""
         # The parser marks a line as superseded even if it is in effect until its successor starts.
         lines = tuple(replace(line, superseded_by=None) for line in joined.features)
-        self._license = replace(joined, features=lines)
+        pasted_packages = tuple(pair_pasted_packages(joined))
+        self._license = replace(joined, features=lines, pasted_packages=pasted_packages)
         packages = PackageIndex(self._license)
         self._servable = {line.line for line in paced(lines) if can_be_served(packages, line)}
         self._superseders = {old.line: new for old, new in find_superseding_lines(lines).items()}

@@ -141,6 +141,11 @@ def test_expiry_warning_points_to_renewal_that_overwrote_license(server, kind):
     assert "Install a new one" not in read_warnings(server)
 
 
+def test_component_that_pasted_renewal_omits_has_no_replacement(server):
+    write_orders(server, [PACKAGE, OLD, 'PACKAGE F 1.0 COMPONENTS="A"', RENEWAL]).start()
+    assert "for B expires on 2030-03-10. Install a new one" in read_warnings(server)
+
+
 def test_deleted_order_does_not_make_remaining_one_its_replacement(server):
     add_on = "INCREMENT F 1.0 permanent 1"
     write_orders(server, [OLD, add_on]).start()
