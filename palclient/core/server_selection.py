@@ -137,10 +137,12 @@ class MasterSearch:
         if self._is_pass_complete and (node := self.relay.extend_single_pass()) is not None:
             self.schedule.add_attempt(node, now)
         is_exhausted = self._is_pass_complete and not self.rollback.is_polling
-        # A silent node must not use up the time that the next edition needs.
+        # A silent node must not use up the time that the next edition needs. Wait briefly for it,
+        # unless both the master and a majority have no license for this edition.
         is_tentative = isinstance(self.request, CheckoutRequest) and self.request.is_tentative
-        is_edition_missing = is_tentative and self.nodes.is_edition_missing
-        skips_edition = is_edition_missing and now >= self.limits.silent_at
+        evidence = (self.nodes.has_master_denial, self.nodes.is_feature_unlicensed)
+        is_edition_missing = is_tentative and any(evidence)
+        skips_edition = is_edition_missing and (all(evidence) or now >= self.limits.silent_at)
         if not (is_exhausted or skips_edition or self.limits.should_stop(now)):
             return None
         result = self.summary.build_result(

@@ -228,6 +228,22 @@ def test_silent_node_does_not_use_up_timeout_of_missing_edition(unlicensed_count
     assert result.took_s == pytest.approx(NO_RESPONSE_THRESHOLD_S, abs=0.11)
 
 
+def test_edition_is_skipped_immediately_if_master_and_standby_have_no_license_for_it():
+    """Otherwise, the dialog would appear at every start while the third server is switched off."""
+    search = SteppedMasterSearch(request=replace(CHECKOUT, is_tentative=True))
+    search.fail(PRIMARY, FailureKind.NOT_SIGNED, is_feature_missing=True, is_master_denial=True)
+    search.fail(SECONDARY, FailureKind.NOT_SIGNED, is_feature_missing=True)
+    result = search.run_to_deadline()
+    assert result.is_feature_missing
+    assert result.took_s == 0
+
+
+def test_standby_does_not_wait_for_new_master_after_denial_of_missing_feature():
+    search = SteppedMasterSearch(make_tracker(master=PRIMARY))
+    search.fail(PRIMARY, FailureKind.NOT_SIGNED, is_feature_missing=True, is_master_denial=True)
+    assert search.long_poll_terms(SECONDARY) == ["0"]
+
+
 def test_edition_is_not_missing_if_only_one_standby_has_no_license_for_it():
     search = SteppedMasterSearch(request=replace(CHECKOUT, is_tentative=True))
     search.fail(PRIMARY, FailureKind.NOT_SIGNED, is_feature_missing=True)
