@@ -6,6 +6,7 @@ from palclient import Product, checkout, find_servername
 from palclient.dialog.controller.dialog_controller import ButtonAction, PageKind
 from palclient.issuing import Feature
 from tests.support.fixtures.dialogs import (
+    find_purchase_button,
     start_signed_server,
     wait_for_lease,
     wait_for_page,
@@ -21,6 +22,7 @@ from tests.support.simulated.subscribers import DAY_S, subscriber
 __all__ = ["subscriber"]
 pytestmark = pytest.mark.usefixtures("dialog_environ")
 EDITIONS = ["PRO", "STD"]
+RESTART_NOTICE = "The license is installed. Restart Sketch to use it."
 
 
 def sell(subscriber, feature, days=30, **terms):
@@ -62,7 +64,7 @@ def test_license_window_accepts_other_edition_during_trial(subscriber, action):
     with open_license_window(subscriber, app) as window:
         settle_dialog(window)
         enter(subscriber, window, action)
-        assert "The license is installed. Restart Sketch to use it." in str(settle_dialog(window))
+        assert RESTART_NOTICE in str(settle_dialog(window))
     assert (app.lease.feature, app.lease.valid) == ("PRO", True)
     assert subscriber.start_app(EDITIONS).lease.feature == "STD"
 
@@ -101,6 +103,35 @@ def test_running_lesser_edition_is_renewed(subscriber):
     app = subscriber.start_app(EDITIONS)
     subscriber.advance(40 * DAY_S, step_s=5 * DAY_S)
     assert app.is_licensed
+
+
+@pytest.mark.parametrize("old, new", [EDITIONS, EDITIONS[::-1]])
+def test_subscriber_who_changed_edition_is_told_to_restart_instead_of_to_buy(subscriber, old, new):
+    sell(subscriber, old)
+    subscriber.activate_key()
+    app = subscriber.start_app(EDITIONS)
+    sell(subscriber, new)
+    subscriber.advance(35 * DAY_S, step_s=5 * DAY_S)
+    assert not app.is_licensed
+    with open_license_window(subscriber, app) as window:
+        page = settle_dialog(window)
+    assert RESTART_NOTICE in str(page)
+    assert find_purchase_button(page) is None
+
+
+def test_trial_offers_no_purchase_while_other_edition_is_installed(subscriber):
+    subscriber.local_license.write_trial("PRO", shipped=True)
+    app = subscriber.start_app(EDITIONS)
+    sell(subscriber, "STD")
+    subscriber.activate_key()
+    with open_license_window(subscriber, app) as window:
+        page = settle_dialog(window)
+        assert RESTART_NOTICE in str(page)
+        assert find_purchase_button(page) is None
+
+        window.press(ButtonAction.DEACTIVATE)
+        window.press(ButtonAction.CONFIRM_DEACTIVATION)
+        assert find_purchase_button(settle_dialog(window)) is ButtonAction.BUY
 
 
 def test_canceled_better_edition_neither_delays_start_nor_counts_as_add_on(subscriber):
