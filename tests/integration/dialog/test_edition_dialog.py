@@ -162,6 +162,7 @@ def test_queue_page_lists_holders_of_full_edition(server, open_dialog):
     server.checkin(held.body["id"])
     with wait_for_lease(dialog) as lease:
         assert lease.feature == "STD"
+    assert "DENIED" not in server.log
 
 
 @pytest.mark.real

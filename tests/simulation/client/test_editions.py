@@ -16,6 +16,7 @@ from palclient import (
     TriadUnavailable,
     Waiting,
 )
+from palclient.dialog.startup import InitialCheckout
 from palclient.issuing import Feature, issue_on
 from palserver.history.file import read_rows
 from palserver.model.requests import Usage
@@ -281,6 +282,16 @@ def test_wait_counts_as_unserved_only_if_it_gets_no_edition(site, freed_after_s,
     site.server.run(site.server.admin.history())
     rows = read_rows(site.server.settings.state_dir)
     assert sum(row.no_seat for row in rows if not row.user) == unserved
+
+
+@pytest.mark.parametrize("wait, denied", [(None, []), (0, ["PRO"])])
+def test_first_attempt_of_acquire_logs_no_denial_if_it_will_queue(site, wait, denied):
+    site.take_seat("PRO")
+    site.take_seat("STD")
+    startup = InitialCheckout(EDITIONS, None, site.options | {"wait": wait}, None)
+    with pytest.raises(SeatsTaken):
+        startup.prepare_checkout()()
+    assert site.denied_features() == denied
 
 
 def test_wait_takes_edition_that_is_freed_just_before_it_times_out(site):
