@@ -7,6 +7,11 @@ loop has nothing left to do. An idle server lets it continue immediately.
 
 Use this for all work that grows with seats, history, events or file sizes, except for takeover and
 replication, which must not wait.
+
+A ``reread`` takes longest if a pool has suites, overlapping orders, or no room for all holders and
+reservations, because it then replays each checkout. While the master adds every holder's time to
+the history, renewals are briefly slower. That happens every five minutes, before a report, and when
+the licensed seats change.
 """
 
 from __future__ import annotations

@@ -7,4 +7,7 @@ Module map:
     server  server, listener, ports, messages (parsing and encoding), guard (authentication)
     client  peer_client, resolver
     other   codec (re-exports for custom faults)
+
+At its connection limit, the fake closes the least recently used connection. If all are busy, it
+responds with ``overloaded``.
 """

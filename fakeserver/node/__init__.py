@@ -8,4 +8,7 @@ Module map:
     pending           responses that are waiting for replication
     inactive          the stand-in for a suspended node
     expired_features  checkout denials for the ``expire`` fault
+
+A node exits if the other two have elected a master under a different cluster ID, because its state
+files must belong to another triad.
 """

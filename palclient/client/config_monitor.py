@@ -1,4 +1,9 @@
-"""Reload the configuration in the background, and reroute leases that cannot get a seat."""
+"""Reload the configuration in the background, and reroute leases that cannot get a seat.
+
+A relayed lease switches to a corrected SERVERNAME after its next renewal, provided that the list
+names the same cluster and the servers accept the INI file's access key. A client that has no lease
+to renew continues to use the relay.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,9 @@
 Servers give each freed seat to a queued checkout, so a lease that only retries gets none while
 others are queued. Such a *contended* lease queues too, unless that would leave seats idle or make
 its process wait behind itself. Leases with ``joins_queue``, such as idle ones, are not affected.
+
+Waiting could keep a suite's seat idle if the suite's seats are shared, if the feature has a LINGER
+rule, or if the suite has seats that the lease cannot use, such as those of an older version.
 """
 
 from __future__ import annotations

@@ -3,6 +3,15 @@
 ``acquire`` usually shows the reminder itself, but cannot if the shop refuses a renewal after
 startup or the application stays open for days. For these cases, a timer in the application's event
 loop calls `ExpiryReminder.step`. It also shows all add-on reminders, so these never delay startup.
+
+Before showing an expiry reminder, ``acquire`` gives automatic renewal 0.3 seconds to extend the
+license. If renewal takes longer, the application starts, and the reminder waits up to 45 seconds
+for the result. If the application exits before showing a due reminder, the next run shows it at
+startup, even if renewal is still pending.
+
+On Wayland, every new window receives focus. The reminder therefore has no default button, so that a
+user who is typing cannot trigger it by accident. With Tk on macOS, the reminder is postponed until
+the application is active.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""``activate_license`` and ``renew_license``, for applications without the license dialog."""
+"""``activate_license`` and ``renew_license``, for applications without the license dialog.
+
+While there is no valid license, ``renew_license`` waits for any renewal that another process has
+started. It also retries an unreachable shop at startup, if the last attempt was at least a minute
+ago.
+"""
 
 from __future__ import annotations
 

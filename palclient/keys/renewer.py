@@ -1,4 +1,10 @@
-"""Renew stored keys in the background during a lease from ``acquire``, and update the lease."""
+"""Renew stored keys in the background during a lease from ``acquire``, and update the lease.
+
+``acquire`` bypasses the schedule if no license is available. The dialog then waits 30 seconds, but
+still installs a license that arrives later. It also does so before it starts a trial, if a key's
+license is expired or missing, or if the user may have bought this newer version. The daily reminder
+explains any failure.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The computer ID for node-locked licenses, which does not depend on network adapters."""
+"""The computer ID for node-locked licenses, which does not depend on network adapters.
+
+``computer_id()`` ignores the placeholder UUIDs that many motherboards share.
+"""
 
 from __future__ import annotations
 

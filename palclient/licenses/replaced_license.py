@@ -1,6 +1,8 @@
 """Choose which license to keep when a directory has licenses for different servers.
 
 They cannot be served together, so the error must say which file to remove. All calls block.
+
+The current license is chosen by whether it names this machine, then by its dates, then by file age.
 """
 
 from __future__ import annotations

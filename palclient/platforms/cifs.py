@@ -2,6 +2,9 @@
 
 The mode and owner that such a mount shows are usually invented. The real ones are in extended
 attributes that ``listxattr`` omits. Microsoft's MS-DTYP, sections 2.4.4 to 2.4.6, gives the format.
+
+Only ``redirect`` warns about a lost ACL; saving a server, a borrowed seat or a trial record does
+not.
 """
 
 from __future__ import annotations

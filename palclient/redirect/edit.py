@@ -1,4 +1,8 @@
-"""Plan the change to one INI file, without writing anything (R1, R2, R7)."""
+"""Plan the change to one INI file, without writing anything (R1, R2, R7).
+
+If a UTF-8 byte order mark hides the first section from Windows and the section is repeated, both
+copies are updated.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Recover the settings of a file that is too large or binary, so that it can be classified."""
+"""Recover the settings of a file that is too large or binary, so that it can be classified.
+
+A directory search reports such a file as failed if its name suggests a license client, or if its
+first 16 MiB contain evidence of licensing, or a host from ``--from`` or ``--from-host`` outside
+another program's settings. Without those filters, a conflicting SERVERNAME that would otherwise be
+changed also counts.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,9 @@
 Both can run between any two instructions. The interrupted code may hold a lock or be halfway
 through an update, and it cannot continue until they return. So they must not wait or change shared
 state. Inspecting the stack detects this without any bookkeeping in the interrupted code.
+
+In such a call, ``checkin()`` blocks for at most 0.5 s on the main thread, and returns immediately
+on other threads.
 """
 
 from __future__ import annotations

@@ -5,6 +5,11 @@ time is therefore distrusted for a while, during which it causes no such expiry 
 
 A clock is represented by its *offset*, or *epoch*: Unix time minus monotonic time. The offset is
 constant as long as the clock runs steadily.
+
+To check license dates and start borrowing periods, a triad uses the time on which two servers agree
+to within a minute. If the master's clock has jumped and it knows only one other server's time, it
+uses whichever is closer to the old time, and otherwise its own. A stopped server's clock still
+counts: the master extrapolates its last reading, until the master restarts.
 """
 
 from __future__ import annotations

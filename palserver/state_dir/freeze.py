@@ -1,4 +1,12 @@
-"""Keep a frozen file system from blocking more than the thread that writes to it."""
+"""Keep a frozen file system from blocking more than the thread that writes to it.
+
+A stall can still cost leases. The server blocks if it must update one of its JSON files, as on a
+``reread`` of changed files, or when its findings about the configuration or previous servers
+change. A logged-in console can block it if even reading hangs. On older kernels, such as Linux 6.1,
+it can block if the file system is frozen in the middle of a database write. An application that
+borrows or returns a seat before the server has noticed the stall can lose that lease, and a return
+can hold up the renewal of its other leases.
+"""
 
 from __future__ import annotations
 

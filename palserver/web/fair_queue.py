@@ -9,6 +9,8 @@ behind one NAT address has to reconnect before its leases expire, and looks just
 
 Contention lasts for `CONTENTION_WINDOW_S` after a checkout from another address, and while etcd
 traffic is delayed.
+
+A check-in can be rejected as overloaded if it is very large or names no seat that is still held.
 """
 
 from __future__ import annotations

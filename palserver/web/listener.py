@@ -3,6 +3,9 @@
 Clients renew their leases in rotation, so LRU eviction would always close the connection that is
 needed next. Instead, keep-alive connections retain their slots, and any beyond the limit are closed
 after one response. Only the excess clients pay for repeated handshakes.
+
+On Windows and macOS, a port can appear free while another server uses it on all interfaces.
+palserver uses such a port with a warning, and the fake triad skips it.
 """
 
 from __future__ import annotations

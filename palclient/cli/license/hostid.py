@@ -1,4 +1,8 @@
-"""``palclient license hostid``: print the host IDs of this machine."""
+"""``palclient license hostid``: print the host IDs of this machine.
+
+Linux lists USB adapters last, and virtual interfaces only if there is no physical adapter, as in a
+container. Windows and macOS list physical adapters first, including USB ones.
+"""
 
 from __future__ import annotations
 

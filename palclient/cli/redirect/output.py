@@ -1,4 +1,9 @@
-"""The text summary and the CSV and JSON reports of ``palclient redirect`` (R6)."""
+"""The text summary and the CSV and JSON reports of ``palclient redirect`` (R6).
+
+The summary's limit of lines does not apply to changed files that may belong to other software,
+files that went missing on an SMB mount, files to which ``--add`` adds a SERVERNAME, or files
+skipped as unrelated although they match ``--from-host``.
+"""
 
 from __future__ import annotations
 

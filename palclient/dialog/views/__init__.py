@@ -11,4 +11,7 @@ tk/, qt/       one package per toolkit, each with these modules:
 
 Tk also has ``viewport.py``, which scrolls a long page. Qt has ``placement.py``, which keeps the
 window on the screen, and ``announcer.py`` for screen readers.
+
+Borderless windows on X11 and ``QSplashScreen`` on macOS always stay on top, so palclient moves them
+off screen until the dialog closes.
 """

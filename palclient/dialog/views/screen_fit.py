@@ -1,4 +1,7 @@
-"""Calculations that keep the dialog's buttons on the screen. All lengths are in pixels."""
+"""Calculations that keep the dialog's buttons on the screen. All lengths are in pixels.
+
+The dialog resizes for each page, and moves only if it grows past the edge of the screen.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@
 Email clients and web forms can remove line breaks. For most lines, the parser then reports an
 error. But a comment accepts any text and a GROUP line accepts any members, so options appended to
 them would be silently ignored.
+
+A single option directly after ``#`` is treated as an ordinary comment.
 """
 
 from __future__ import annotations

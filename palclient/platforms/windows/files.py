@@ -1,4 +1,8 @@
-"""Open, lock and replace files, preserving Windows error codes."""
+"""Open, lock and replace files, preserving Windows error codes.
+
+Replacing a file takes two renames. If ``redirect`` is killed between them, the next run restores
+the file from ``.palclient-*.tmp.old``.
+"""
 
 from __future__ import annotations
 

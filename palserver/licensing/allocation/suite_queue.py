@@ -6,6 +6,13 @@ seat of WRITE were kept for Bob, he would wait for Ann's suite, and she would wa
 Planning a full allocation for each queued checkout would stall a server with a long queue, until
 clients lose their positions. A single pass over the suite's queue therefore rules out most of them,
 and the remaining work is limited, especially for polls, which repeat every few seconds.
+
+A suite's holder does not pass a queued request for several seats. The queue can also keep a suite's
+seat for a request that cannot use it, because its user is excluded from the suite, or because it
+needs a full component or another version.
+
+A holder only passes others from the first 250 queue positions. It passes at most 32 clients to
+which a suite seat is available, or 8 if it is queued itself. Beyond that, arrival order applies.
 """
 
 from __future__ import annotations

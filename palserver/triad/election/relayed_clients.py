@@ -4,6 +4,9 @@ A relay hides a fault from users, so administrators get a warning instead. If th
 machines or all of them, they count as stranded, and the master may step aside as usual.
 
 Clients also ask for a relay when the master is merely slow, which must not count as a fault.
+
+Relayed machines count as stranded once there are five within a TTL, or once the master has had no
+direct license request for a TTL.
 """
 
 from __future__ import annotations

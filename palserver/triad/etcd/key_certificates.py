@@ -7,6 +7,10 @@ verifies an anchor's signature: only its name and public key matter (RFC 5280, 6
 
 The certificates are deterministic and never expire, so they need no backup or renewal, and remain
 valid on a machine whose clock is wrong.
+
+A server signs responses and certificates with the same key. An attacker cannot reuse a response's
+signature to forge a certificate, because the two kinds of signed data always start with different
+bytes.
 """
 
 from __future__ import annotations

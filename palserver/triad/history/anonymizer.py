@@ -2,6 +2,9 @@
 
 A backup's versions are rewritten in place. A new version would have a smaller weight and replace
 nothing, and the owner of a deleted key would upload it again, with its names.
+
+If the triad was cloned from a single server, a report's rows by user can be wrong until all three
+have deleted the same days.
 """
 
 from __future__ import annotations

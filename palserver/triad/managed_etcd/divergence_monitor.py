@@ -8,6 +8,8 @@ or unreachable must never cause it. There are three checks:
   only compare members that were compacted at the same revision.
 - Both followers keep hearing from their leader, but nothing is committed. This happens when the
   Raft logs conflict, even if no key differs yet.
+
+A member that has merely fallen behind rejoins without a warning.
 """
 
 from __future__ import annotations

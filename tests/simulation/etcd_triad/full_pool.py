@@ -2,6 +2,9 @@
 
 Desktops keep a seat and never ask to queue, while batch jobs queue for theirs. One seat is
 reserved for an absent user, and one job waits for every seat, which it can never get.
+
+Later arrivals must not keep passing a client that needs one seat, no seat may stay idle while it
+waits, and a client that gave up must take none.
 """
 
 from dataclasses import dataclass, replace

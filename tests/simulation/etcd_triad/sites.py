@@ -1,6 +1,9 @@
 """Random sites with firewalls, faults and mixed clients, each run with and without relaying.
 
 A site is generated from its seed before it runs, so both runs have the same users and faults.
+
+The comparison fails if a client that could be relayed is not served, a seat leaks, a few relayed
+machines cause an election, or a site with only clients that cannot be relayed changes.
 """
 
 import random
