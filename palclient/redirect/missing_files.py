@@ -2,6 +2,10 @@
 
 They are behind an empty mount point, or an SMB share has deleted them and `atomic_write` has kept a
 copy.
+
+On an SMB mount, Linux can delete an open file, but cannot reuse its name until the file is closed.
+No later run removes the copy while the file is missing. With a ``--path-timeout`` below 3 seconds,
+the run that lost the file only reports a timeout.
 """
 
 from __future__ import annotations
