@@ -112,6 +112,7 @@ def _output_report(report: HistoryReport, arguments: argparse.Namespace) -> None
         _write_output(arguments.html, format_html(report), "utf-8")
     if arguments.json:
         fields = asdict(report)
+        del fields["short_days"]
         if report.groups is None:
             del fields["groups"]
         print(json.dumps(fields))

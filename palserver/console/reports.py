@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import asdict
 from datetime import date, timedelta
+from functools import partial
 from typing import Any
 
 from markupsafe import Markup
@@ -16,7 +17,7 @@ from palserver.background import run_in_background
 from palserver.console.page_request import ConsoleRequest
 from palserver.events.event import ADMIN_EVENT_KINDS, MAX_TIMESTAMP_US, EventQuery, parse_time
 from palserver.history.groups import has_host_groups
-from palserver.history.page import LEGEND, has_shortage, render_chart, split_by_feature
+from palserver.history.page import LEGEND, render_chart, split_by_feature
 from palserver.history.report import HistoryReport, ReportRow, build_report, format_csv
 from palserver.history.usage_counter import local_day
 
@@ -86,12 +87,12 @@ def _render_usage(
     selected_feature = request.field("feature")
     features = report.features
     if len(features) > MAX_CHARTS:
-        features = sorted(features, key=_demand_sort_key, reverse=True)
+        features = sorted(features, key=partial(_demand_sort_key, report), reverse=True)
     names = [row["feature"] for row in features if selected_feature in {"", row["feature"]}]
     charted = [name for name in names if any(day["limit"] or day["peak"] for day in days[name])]
     # Charts contain only numbers and dates, so they need no escaping.
     charts = {
-        name: Markup("".join(paced(render_chart(days[name]))))  # noqa: S704
+        name: Markup("".join(paced(render_chart(days[name], report.short_days.get(name, ())))))  # noqa: S704
         for name in charted[:MAX_CHARTS]
     }
     return request.render(
@@ -108,8 +109,8 @@ def _render_usage(
     )
 
 
-def _demand_sort_key(usage: ReportRow) -> tuple[bool, float, int]:
-    return has_shortage(usage), usage["hours"], usage["checkouts"]
+def _demand_sort_key(report: HistoryReport, usage: ReportRow) -> tuple[bool, float, int]:
+    return usage["feature"] in report.short_days, usage["hours"], usage["checkouts"]
 
 
 async def send_csv(request: ConsoleRequest) -> Response:

@@ -14,6 +14,7 @@ from itertools import count
 from typing import NamedTuple, TypeVar
 
 from palserver.history.groups import host_key
+from palserver.history.usage_counter import RULE_WAITS, SEAT_WAITS
 from palserver.licensing.usage_log import UsageEvent
 from palserver.model.requests import Checkout
 from palserver.model.timing import HOUR_S, LONG_AGO
@@ -108,7 +109,7 @@ class DenialAggregator:
             elif event.kind == "DEQUEUED" and event.reason:  # Left the queue without a seat.
                 to_count.append(self._count_abandoned(event, user, now))
             elif event.kind == "QUEUED":
-                to_count.append(self._count_queued(event, user, now))
+                to_count += [self._count_queued(event, user, now), _count_wait_cause(event)]
             elif event.kind == "OUT":  # A successful checkout.
                 if self._edition_waits and (process := _process_key(event)) in self._edition_waits:
                     _cache_put(self._edition_waits, process, value=True, now=now)
@@ -215,6 +216,11 @@ class DenialAggregator:
 def get_denial_reason(denial: UsageEvent) -> str:
     """Return why a checkout was denied or queued, such as ``seats-taken``."""
     return str(denial.details["type"]).rpartition(":")[2]
+
+
+def _count_wait_cause(event: UsageEvent) -> CountedEvent:
+    cause = SEAT_WAITS if get_denial_reason(event) in SHORTAGE_REASONS else RULE_WAITS
+    return CountedEvent("QUEUED", event.feature + cause, None)
 
 
 def _event_host_key(event: UsageEvent, user: str) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from datetime import date
 from html import escape
 
@@ -58,7 +58,7 @@ def format_html(report: HistoryReport) -> str:
     for feature, days in split_by_feature(report.days).items():
         parts.append(f"<h2>{escape(format_cell(feature))}</h2>")
         if any(day["limit"] or day["peak"] for day in days):
-            parts += [LEGEND, *render_chart(days)]
+            parts += [LEGEND, *render_chart(days, report.short_days.get(feature, ()))]
         tables = {"group": groups[feature], "user": users[feature], "day": days}
         for grouping, rows in tables.items():
             if rows:
@@ -87,7 +87,7 @@ def _render_table(rows: Sequence[ReportRow]) -> Iterator[str]:
     yield "</table></div>"
 
 
-def render_chart(days: Sequence[ReportRow]) -> Iterator[str]:
+def render_chart(days: Sequence[ReportRow], short_days: Container[str]) -> Iterator[str]:
     """Yield an SVG chart with a bar for each day's peak usage and a line for the seat limit."""
     ordinals = [date.fromisoformat(day["day"]).toordinal() for day in days]
     day_count = ordinals[-1] - ordinals[0] + 1
@@ -117,7 +117,7 @@ def render_chart(days: Sequence[ReportRow]) -> Iterator[str]:
     for ordinal, day in zip(ordinals, days, strict=True):
         x = (ordinal - ordinals[0]) * day_width
         height = day["peak"] * seat_height
-        css = "short" if has_shortage(day) else "peak"
+        css = "short" if day["day"] in short_days else "peak"
         title = "{day}: {peak} of {limit} seats, {no_seat} unserved, {queued} queued".format_map(
             day
         )
@@ -129,12 +129,6 @@ def render_chart(days: Sequence[ReportRow]) -> Iterator[str]:
             yield f'<circle cx="{x + day_width / 2:.2f}" cy="{HEIGHT - height - 6:.1f}" r="3"/>'
         limit_path.append(f"{x:.2f} {HEIGHT - day['limit'] * seat_height:.1f}h{day_width:.2f}")
     yield f'<path class="limit" d="M{"L".join(limit_path)}"/></svg></div>'
-
-
-def has_shortage(usage: ReportRow) -> bool:
-    """Return whether seats ran short. A queue alone may be caused by a MAX rule."""
-    has_queue_at_limit = usage["queued"] and usage["peak"] >= usage["limit"]
-    return bool(usage["no_seat"] or has_queue_at_limit)
 
 
 def _round_step(minimum: float) -> int:

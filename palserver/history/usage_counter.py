@@ -13,6 +13,13 @@ ALL_USERS = ""
 DELETED_USER = "(deleted)"
 """Replaces the users and hosts of usage that is older than ``keep-names``."""
 
+SEAT_WAITS = " (queued for seats)"
+RULE_WAITS = " (queued by a rule)"
+"""Appended to a feature's name in the total rows that split its ``queued`` count by cause.
+
+They are rows, not columns, so that a triad can exchange them with a server of release 0.18.0.
+"""
+
 
 class UsageRow(NamedTuple):
     """One day's usage of a feature, by one user or by `ALL_USERS`.

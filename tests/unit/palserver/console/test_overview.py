@@ -126,6 +126,16 @@ def test_cards_show_health_of_peers_and_headline_that_of_master(
     assert ("good state" in page.body) == is_serving
 
 
+@pytest.mark.parametrize(
+    "faulty, headline", [("27000@a", "Serving licenses"), ("27000@b", "New checkouts can fail")]
+)
+def test_headline_does_not_claim_outage_for_full_disk(faulty, headline):
+    """A master with a full disk still grants seats if etcd is on another disk."""
+    node = StubTriadNode(master=Role.SECONDARY, reachable_peers=PEERS)
+    node.reported_health = {faulty: ("read_only", ())}
+    assert find_texts(r"(<h1.*?</h1>)", render(node))[0].startswith(headline)
+
+
 def test_peer_that_gives_way_is_not_shown_as_standby():
     node = StubTriadNode(master=Role.SECONDARY, reachable_peers=PEERS)
     node.reported_health = {"@c": ("unlicensed", ["This server gives way to 27000@b."])}

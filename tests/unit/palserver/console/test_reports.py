@@ -3,6 +3,8 @@
 import re
 from datetime import date, timedelta
 
+import pytest
+
 from palserver.console.reports import DEFAULT_PERIOD_DAYS
 from palserver.history.usage_counter import local_day
 from palserver.model.requests import Checkout
@@ -112,3 +114,31 @@ def test_chart_shows_shortage_for_full_pool_but_not_for_max_rule(server, admin):
     server.checkout("rest", user="bob", count=4)
     assert server.checkout("pool-full", user="cy", queue=True) == 202
     assert '<rect class="short"' in admin.get("/console/usage").body
+
+
+@pytest.mark.parametrize(
+    "rule, wanted, style",
+    [
+        ("", 3, "short"),
+        ("RESERVE 2 F USER boss", 1, "short"),
+        ("MAX 3 F USER ann", 1, "peak"),
+    ],
+)
+def test_chart_shows_cause_of_wait_while_seats_are_free(server, admin, rule, wanted, style):
+    server.options.write_text(f"{rule}\nTIMEOUTALL 7200\n")
+    server.run(server.admin.reread())
+    server.checkout("held", user="ann", count=3)
+    assert server.checkout("waits", user="ann", count=wanted, queue=True) == 202
+
+    assert re.findall(r'<rect class="(\w+)"', admin.get("/console/usage").body) == [style]
+    assert "(queued" not in admin.get("/console/usage.csv").body
+
+
+def test_max_queue_is_no_shortage_if_pool_fills_later(server, admin):
+    server.options.write_text("MAX 1 F USER ann\n")
+    server.run(server.admin.reread())
+    server.checkout("held", user="ann")
+    assert server.checkout("over-max", user="ann", queue=True) == 202
+    assert server.checkout("rest", user="bob", count=4) == 201
+
+    assert re.findall(r'<rect class="(\w+)"', admin.get("/console/usage").body) == ["peak"]

@@ -113,9 +113,9 @@ def test_flood_of_queued_users_is_capped_but_totals_stay_exact():
         for number in range(1_000)
         for kind, reason in steps
     )
-    assert len({entry.user for entry in counted}) == MAX_NEW_GROUPS + 1
+    assert len({entry.user for entry in counted if entry.user}) == MAX_NEW_GROUPS + 1
     assert {entry.host for entry in counted if entry.user == OTHER_USERS} == {"10.0.0.1 "}
-    assert sum(entry.event_type == "QUEUED" for entry in counted) == 1_000
+    assert sum(entry[:2] == ("QUEUED", "F") for entry in counted) == 1_000
     assert sum(entry.no_seat for entry in counted) == 1_000
 
 
@@ -148,7 +148,14 @@ def test_statistics_count_each_job_that_more_seats_would_have_served():
     "kind, reason, expected",
     [
         ("OUT", "", [CountedEvent("OUT", "F", "ann", no_seat=False, host="10.0.0.1 pc1")]),
-        ("QUEUED", "", [CountedEvent("QUEUED", "F", "ann", no_seat=False, host="10.0.0.1 pc1")]),
+        (
+            "QUEUED",
+            "",
+            [
+                CountedEvent("QUEUED", "F", "ann", no_seat=False, host="10.0.0.1 pc1"),
+                CountedEvent("QUEUED", "F (queued for seats)", None),
+            ],
+        ),
         ("DEQUEUED", "", []),
         ("IN", "EXPIRED", []),
     ],

@@ -23,7 +23,8 @@ def read_tables(html):
 
 
 def draw_chart(*rows):
-    markup = "".join(render_chart(summarize(rows).days))
+    report = summarize(rows)
+    markup = "".join(render_chart(report.days, report.short_days.get("F", ())))
     return ET.fromstring(markup).find("svg")  # noqa: S314 - our own output
 
 
