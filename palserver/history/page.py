@@ -15,6 +15,7 @@ WIDTH = 820
 HEIGHT = 200
 
 MAX_BAR_WIDTH = 40
+MIN_SHORTAGE_HEIGHT = 4  # Seats can run short while none are in use, as when all are reserved.
 
 # Do not change the title: `palserver report` uses it to recognize the files that it wrote.
 _HEAD = """\
@@ -43,7 +44,7 @@ svg { min-width: 36rem; font-size: 13px; fill: currentColor }
 LEGEND = (
     '<p><span class="peak">&#9632;</span> Daily peak &emsp;<span class="short">&#9632;</span>'
     " Daily peak with a seat shortage &emsp;&#9679; Checkouts were queued"
-    " &emsp;<b>-&nbsp;-&nbsp;-</b>&nbsp;Licensed seats</p>"
+    " &emsp;<b>&#8209;&nbsp;&#8209;&nbsp;&#8209;</b>&nbsp;Licensed seats</p>"
 )
 
 
@@ -116,8 +117,9 @@ def render_chart(days: Sequence[ReportRow], short_days: Container[str]) -> Itera
     width = min(0.8 * day_width, MAX_BAR_WIDTH)
     for ordinal, day in zip(ordinals, days, strict=True):
         x = (ordinal - ordinals[0]) * day_width
-        height = day["peak"] * seat_height
-        css = "short" if day["day"] in short_days else "peak"
+        is_short = day["day"] in short_days
+        height = max(day["peak"] * seat_height, MIN_SHORTAGE_HEIGHT if is_short else 0)
+        css = "short" if is_short else "peak"
         title = "{day}: {peak} of {limit} seats, {no_seat} unserved, {queued} queued".format_map(
             day
         )

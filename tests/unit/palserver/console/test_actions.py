@@ -178,3 +178,12 @@ def test_preview_shows_changed_rules_without_keys(server, admin, keys_file):
     text = admin.get_text("/console/reread")
     assert "New rules EXCLUDE F USER <al> GROUP g *** Removed rules EXCLUDE F USER jo Seats" in text
     assert key not in text
+
+
+def test_reread_preview_says_that_rules_were_reordered(server, admin):
+    """The order matters, because the first MAX line for a user applies."""
+    rules = ["MAX 3 F USER ann\n", "MAX 1 F USER ALL_USERS\n"]
+    server.options.write_text("".join(rules))
+    server.run(server.admin.reread())
+    server.options.write_text("".join(reversed(rules)))
+    assert "Options: the order of the lines changes." in admin.get_text("/console/reread")

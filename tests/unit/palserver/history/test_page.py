@@ -136,3 +136,9 @@ def test_bar_is_highlighted_only_for_seat_shortage(field, peak, style):
     chart = draw_chart(make_usage(peak=peak, limit=5, **{field: 1}))
     assert chart.find("rect").get("class") == style
     assert len(chart.findall("circle")) == (field == "queued")
+
+
+def test_shortage_is_visible_on_day_without_usage():
+    """All seats may be reserved, or taken by another component of the suite."""
+    (height,) = read_bars(draw_chart(make_usage(peak=0, limit=5, no_seat=1)), "height")
+    assert height > 0
