@@ -87,6 +87,7 @@ if TYPE_CHECKING:
     from palclient.licenses.options.reader import OtherOption as OtherOption
     from palclient.licenses.options.reader import read_options_file as read_options_file
     from palclient.lmstat.reader import read_lmstat as read_lmstat
+    from palclient.models import Counters as Counters
     from palclient.models import Endpoint as Endpoint
     from palclient.models import Grant as Grant
     from palclient.models import Holder as Holder
@@ -108,7 +109,6 @@ if TYPE_CHECKING:
     from palclient.text.diagnostics import Problem as Problem
     from palclient.translation import install_translation as install_translation
     from palclient.usage import BorrowedSeat as BorrowedSeat
-    from palclient.usage import Counters as Counters
     from palclient.usage import FeatureUsage as FeatureUsage
     from palclient.user_settings import save_servername as save_servername
 
@@ -141,12 +141,12 @@ _NAMES = {
     "lmstat.reader": "read_lmstat",
     "licenses.options.reader": "OptionGroup OptionRule OptionsFile OtherOption read_options_file",
     "formats.servername": "parse_servername",
-    "models": "Endpoint Grant Holder LeaseState NodeStatus Probe ServerName TriadStatus",
+    "models": "Counters Endpoint Grant Holder LeaseState NodeStatus Probe ServerName TriadStatus",
     "redirect.plan": "RedirectPlan plan_redirect undo_redirect",
     "redirect.results": "FileChange FileOutcome RedirectInterrupted RedirectReport",
     "runtime.signals": "install_signal_handlers",
     "translation": "install_translation",
-    "usage": "BorrowedSeat Counters FeatureUsage",
+    "usage": "BorrowedSeat FeatureUsage",
     "user_settings": "save_servername",
 }
 _MODULES = {name: module for module, names in _NAMES.items() for name in names.split()}

@@ -85,22 +85,3 @@ class FeatureUsage:
     note: str = ""
     orders: str = ""
     lower_versions: tuple[str, ...] = ()
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Counters:
-    """A client's activity counters.
-
-    Attributes:
-        checkouts: Leases granted.
-        renewals: Confirmed renewals, counted per lease.
-        failovers: Changes of master.
-        spent_s: Seconds that callers spent waiting for checkouts and check-ins.
-        events_dropped: Events dropped because listeners were too slow.
-    """
-
-    checkouts: int = 0
-    renewals: int = 0
-    failovers: int = 0
-    spent_s: float = 0.0
-    events_dropped: int = 0
