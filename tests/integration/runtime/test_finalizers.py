@@ -11,7 +11,16 @@ from itertools import count
 import pytest
 
 from fakeserver import FakeTriad
-from palclient import Acquired, AsyncClient, Client, ClientClosed, LeaseState, Returned, checkout
+from palclient import (
+    Acquired,
+    AsyncClient,
+    Client,
+    ClientClosed,
+    LeaseLost,
+    LeaseState,
+    Returned,
+    checkout,
+)
 from tests.support.processes.children import WAIT_TIMEOUT_S, PythonProcess, wait_until
 
 pytestmark = pytest.mark.long
@@ -209,7 +218,10 @@ def test_checkin_in_signal_handler_does_not_deadlock_on_lease_table(client):
     lease = client.checkout("Y")
     # The signal interrupts code that holds the lock which a check-in needs.
     with lease._session.leases.lock:
-        call_with_signal(signal_at="Lease.__enter__", handler=lease.checkin, call=lease.__enter__)
+        with pytest.raises(LeaseLost):
+            call_with_signal(
+                signal_at="Lease.__enter__", handler=lease.checkin, call=lease.__enter__
+            )
         assert lease.state is LeaseState.RETURNED
     # The second pool is that of Y.
     wait_until(lambda: client.usage()[1].in_use == 0, "the seat is free")
