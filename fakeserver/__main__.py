@@ -21,8 +21,8 @@ from fakeserver.model.errors import EXIT_REJECTED, FakeTriadError
 from fakeserver.runtime.main import run_node
 from fakeserver.runtime.signals import on_termination, wait_for_stop
 from palclient.errors import ConfigError
-from palclient.flags import RepeatedFlagDetector
-from palclient.logs import print_input_warning
+from palclient.messages.flags import RepeatedFlagDetector
+from palclient.messages.logs import print_input_warning
 from palserver.model.addresses import format_server_name
 from palserver.model.roles import ROLES
 
@@ -160,7 +160,7 @@ def _resolve_cluster_and_state_dir(
     """Choose a node's cluster ID and state directory, reusing those of a previous run if any."""
     from fakeserver.backends.state_dirs import find_state_dir, record_servers
     from fakeserver.runtime.storage import read_cluster_id
-    from palclient.directories import find_state_directory
+    from palclient.platforms.directories import find_state_directory
 
     server_list = ",".join(sorted(server_names)) if options.license else options.triad
     # Hash the server list, so that separately started nodes agree on the ID of a new cluster.

@@ -14,7 +14,7 @@ from palclient.client.sessions.session import ClusterSession
 from palclient.client.sources.local.license import read_today
 from palclient.client.sources.switching import LicenseSourceRefresher
 from palclient.core.checkout import CheckoutTimeouts
-from palclient.core.lease_table import OfflineLease
+from palclient.core.leases.lease_table import OfflineLease
 from palclient.errors import PalError
 from palclient.issuing import Feature, PublisherKey, issue_on
 from palclient.licenses.computer import computer_id

@@ -35,7 +35,8 @@ if TYPE_CHECKING:
     from palclient.client.sources.local.install import install_license as install_license
     from palclient.config import Config as Config
     from palclient.config import find_servername as find_servername
-    from palclient.core.retry import RetryPolicy as RetryPolicy
+    from palclient.config.user_settings import save_servername as save_servername
+    from palclient.core.failover.retry import RetryPolicy as RetryPolicy
     from palclient.diagnosis.catalog import Verdict as Verdict
     from palclient.diagnosis.checks import Check as Check
     from palclient.diagnosis.doctor import Diagnosis as Diagnosis
@@ -110,7 +111,6 @@ if TYPE_CHECKING:
     from palclient.translation import install_translation as install_translation
     from palclient.usage import BorrowedSeat as BorrowedSeat
     from palclient.usage import FeatureUsage as FeatureUsage
-    from palclient.user_settings import save_servername as save_servername
 
 _NAMES = {
     "_api": "acheckout checkout seat",
@@ -119,7 +119,8 @@ _NAMES = {
     "client.sources.local.install": "install_license",
     "client.lease": "Lease",
     "config": "Config find_servername",
-    "core.retry": "RetryPolicy",
+    "config.user_settings": "save_servername",
+    "core.failover.retry": "RetryPolicy",
     "diagnosis.catalog": "Verdict",
     "diagnosis.checks": "Check",
     "diagnosis.doctor": "Diagnosis doctor",
@@ -147,7 +148,6 @@ _NAMES = {
     "runtime.signals": "install_signal_handlers",
     "translation": "install_translation",
     "usage": "BorrowedSeat FeatureUsage",
-    "user_settings": "save_servername",
 }
 _MODULES = {name: module for module, names in _NAMES.items() for name in names.split()}
 __all__ = ["__version__"] + list(_MODULES)

@@ -115,7 +115,7 @@ def load_shared_secret() -> str:
     """
     secret = os.environ.get(SECRET_VARIABLE)
     if secret is None:
-        from palclient.directories import find_state_directory
+        from palclient.platforms.directories import find_state_directory
 
         path = find_state_directory("fakeserver") / "secret"
         try:

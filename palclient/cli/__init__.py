@@ -23,10 +23,11 @@ from importlib.util import find_spec
 from types import ModuleType
 from typing import Any
 
-from palclient import __version__, errors, logs
+from palclient import __version__, errors
 from palclient.cli.arguments import json_if_interrupted, parse_arguments
 from palclient.cli.exit_codes import ExitCode, get_exit_code
 from palclient.cli.output import print_error_json, print_message, print_result, quote_argument
+from palclient.messages import logs
 
 # The summaries are here so that `palclient --help` does not have to import the commands.
 COMMANDS = {

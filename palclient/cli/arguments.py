@@ -9,9 +9,9 @@ from contextlib import contextmanager, redirect_stderr
 from io import StringIO
 
 from palclient.cli.output import print_error_json, print_json, print_message
-from palclient.flags import RepeatedFlagDetector
-from palclient.logs import print_input_warning
-from palclient.secrecy import hide_secrets
+from palclient.messages.flags import RepeatedFlagDetector
+from palclient.messages.logs import print_input_warning
+from palclient.messages.secrecy import hide_secrets
 
 _MAX_SECONDS = 3600
 _ANY_FLAG = "*"

@@ -11,7 +11,7 @@ from palclient.cli.arguments import add_server_arguments, duration, forbid_confl
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_json, print_message, print_result, print_table
 from palclient.errors import CheckoutDenied, CheckoutTimeout, NoQuorum, ProtocolError
-from palclient.logs import print_input_warning
+from palclient.messages.logs import print_input_warning
 from palclient.text.excerpt import escape_unprintable
 from palclient.usage import BorrowedSeat, FeatureUsage
 

@@ -14,8 +14,8 @@ from palclient.cli.output import pluralize
 from palclient.licenses.file.feature_lines import format_date
 from palclient.lmstat.features import WEEKDAYS
 from palclient.lmstat.servers import DAEMON_PREFIX
+from palclient.messages.secrecy import hide_secrets
 from palclient.models import DEFAULT_PORTS, ROLES, NodeStatus, TriadStatus
-from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import escape_as_word
 from palclient.text.lexical import normalize_host
 from palclient.usage import FeatureUsage, Reservation, SeatHolder

@@ -16,11 +16,11 @@ from contextlib import contextmanager, suppress
 from time import monotonic
 from typing import TYPE_CHECKING, TextIO
 
-from palclient.api_phrases import COMMAND_LINE_WORDING
 from palclient.cli.exit_codes import ExitCode, get_exit_code
 from palclient.errors import PalError
+from palclient.messages.api_phrases import COMMAND_LINE_WORDING
+from palclient.messages.secrecy import hide_secrets
 from palclient.platforms.console import enable_escapes, is_closed_pipe
-from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import escape_unprintable
 
 ProgressCallback = Callable[[int, int], None]

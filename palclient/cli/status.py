@@ -14,22 +14,22 @@ from palclient.cli.config import encode_overriding_settings, print_overriding_se
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import print_json, print_message, print_result, print_table, redraw_screen
 from palclient.client.client import Client
+from palclient.config.flexnet_settings import Outranking, find_outranking
 from palclient.config.model import TlsSettings
-from palclient.core.flow import FailureKind
-from palclient.core.relay_probe import RELAY_ADVICE, describe_relay
-from palclient.core.servername_check import (
+from palclient.core.failover.relay_probe import RELAY_ADVICE, describe_relay
+from palclient.core.failover.servername_check import (
     ServerNameFinding,
     check_servername,
     compare_configuration,
     compare_links,
 )
+from palclient.core.flow import FailureKind
 from palclient.errors import TriadUnavailable
-from palclient.flexnet_settings import Outranking, find_outranking
 from palclient.lmstat.reader import SIZE_LIMIT_BYTES, LmstatReport, read_lmstat
-from palclient.logs import print_input_warning
+from palclient.messages.logs import print_input_warning
+from palclient.messages.secrecy import hide_secrets
 from palclient.models import NodeStatus, TriadStatus
 from palclient.platforms import CONNECTION_REFUSED_DELAY_S
-from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import escape_unprintable
 from palclient.text.grouping import group_by_message
 from palclient.usage import FeatureUsage, SeatHolder

@@ -9,8 +9,8 @@ from contextlib import suppress
 from palclient.client.client import Client
 from palclient.config import find_servername
 from palclient.core.error_messages import INVALID_RESPONSE_OUTCOMES
+from palclient.core.failover.servername_check import MismatchKind, check_servername
 from palclient.core.flow import FailureKind
-from palclient.core.servername_check import MismatchKind, check_servername
 from palclient.errors import ConfigError, NoQuorum, NoServerReachable
 from palclient.formats.ini import read_ini
 from palclient.formats.proxy import HttpProxy

@@ -12,7 +12,6 @@ from copy import copy
 from functools import partial
 from math import inf
 
-from palclient import logs
 from palclient.client.connection.config_loader import ConfigLoader
 from palclient.client.connection.error_hints import describe_redirect
 from palclient.client.connection.route import RouteKey
@@ -30,14 +29,15 @@ from palclient.client.sessions.seat_transfer import SeatTransfer
 from palclient.client.sessions.session import ClusterSession
 from palclient.core.checkout import MIN_POLL_INTERVAL_S, sleep
 from palclient.core.flow import FailureKind, Flow, FlowStep
-from palclient.core.lease_table import LeaseRecord
-from palclient.core.queue_policy import should_join_queue, should_leave_queue
-from palclient.core.redirect_policy import RedirectAction, RedirectTrigger, decide_redirect
+from palclient.core.leases.lease_table import LeaseRecord
+from palclient.core.leases.queue_policy import should_join_queue, should_leave_queue
+from palclient.core.leases.redirect_policy import RedirectAction, RedirectTrigger, decide_redirect
 from palclient.errors import (
     PalError,
     SeatsTaken,
     TriadUnavailable,
 )
+from palclient.messages import logs
 from palclient.platforms.clock import monotonic
 
 # Shorter than `CONFIG_POLL_INTERVAL_S`, because a caller is blocked.

@@ -6,11 +6,11 @@ import sys
 import warnings
 from collections.abc import Callable
 
-from palclient import logs
 from palclient.client.sessions.record_context import get_lease_context
 from palclient.client.sessions.session import ClusterSession
-from palclient.core.lease_record import LeaseRecord
-from palclient.core.lease_states import LeasePhase
+from palclient.core.leases.lease_record import LeaseRecord
+from palclient.core.leases.lease_states import LeasePhase
+from palclient.messages import logs
 from palclient.platforms.clock import monotonic
 
 

@@ -6,10 +6,10 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from palclient import logs
 from palclient.errors import IniError
 from palclient.formats.ini import read_ini_bytes
 from palclient.formats.ini_corruption import is_zero_filled
+from palclient.messages import logs
 
 # The latest warning about each skipped file, so that periodic reloads do not flood the log.
 _last_warnings: dict[str, str] = {}

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from palclient.core.error_messages import make_checkout_error, make_denial_error
-from palclient.core.protocol import CheckoutRequest, QueuedReply
-from palclient.core.routing import MasterResponse, MasterUnavailableResult
+from palclient.core.failover.routing import MasterResponse, MasterUnavailableResult
+from palclient.core.wire.protocol import CheckoutRequest, QueuedReply
 from palclient.errors import PalError
 
 # Applications compare this start of ``LeaseLost.reason``, so it stays even if seats are free.

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from palclient.core.failover.routing import MasterResponse, MasterUnavailableResult
+from palclient.core.failover.servername_check import ServerNameFinding
 from palclient.core.flow import (
     LOCAL_NETWORK_DETAIL,
     NO_RESPONSE_DETAIL,
@@ -11,7 +13,7 @@ from palclient.core.flow import (
     UNRESOLVED_DETAIL,
     FailureKind,
 )
-from palclient.core.protocol import (
+from palclient.core.wire.protocol import (
     INVALID_REQUEST,
     POOL_FULL_REASONS,
     UNAUTHORIZED,
@@ -22,8 +24,6 @@ from palclient.core.protocol import (
     Reply,
     Request,
 )
-from palclient.core.routing import MasterResponse, MasterUnavailableResult
-from palclient.core.servername_check import ServerNameFinding
 from palclient.errors import (
     CheckoutDenied,
     CheckoutTimeout,

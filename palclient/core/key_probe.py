@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, ClassVar, NamedTuple
 
-from palclient.core.dispatch import send_to_master
+from palclient.core.failover.dispatch import send_to_master
+from palclient.core.failover.routing import MasterResponse, RequestRoutingContext
 from palclient.core.flow import NO_FEATURES, Flow, HttpResponse
-from palclient.core.protocol import NodeInfo
-from palclient.core.routing import MasterResponse, RequestRoutingContext
+from palclient.core.wire.protocol import NodeInfo
 
 
 class _AcceptedReply(NamedTuple):

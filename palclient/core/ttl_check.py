@@ -15,12 +15,12 @@ from collections.abc import Callable
 from math import inf
 
 from palclient.core.checkout import sleep
-from palclient.core.dispatch import send_to_master
+from palclient.core.failover.dispatch import send_to_master
+from palclient.core.failover.routing import MasterResponse, RequestRoutingContext
 from palclient.core.flow import Flow, FlowStep
-from palclient.core.lease_table import LeaseTable
 from palclient.core.lease_timing import MAX_ATTEMPT_TIMEOUT_S, base_attempt_timeout_s
-from palclient.core.routing import MasterResponse, RequestRoutingContext
-from palclient.core.status_request import StatusReply, StatusRequest
+from palclient.core.leases.lease_table import LeaseTable
+from palclient.core.wire.status_request import StatusReply, StatusRequest
 
 # 98 % of the TTL, minus the third that may pass before a renewal is sent.
 USABLE_TTL_FRACTION = 0.646

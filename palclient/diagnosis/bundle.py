@@ -19,9 +19,9 @@ from typing import Any
 
 from palclient import __version__
 from palclient.diagnosis.data import DiagnosticData
-from palclient.directories import is_frozen
 from palclient.errors import ConfigError
-from palclient.secrecy import hide_secrets
+from palclient.messages.secrecy import hide_secrets
+from palclient.platforms.directories import is_frozen
 
 # Signatures and keys, in case a message quotes a license line.
 _sub_license_secrets = re.compile(

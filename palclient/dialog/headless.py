@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from palclient import logs
 from palclient._api import checkout
 from palclient.client.lease import Lease
 from palclient.dialog.startup import IMPORT_ERRORS, InitialCheckout, log_expiry_reminder
 from palclient.errors import PalError, SeatsTaken
+from palclient.messages import logs
 
 
 def acquire_without_window(startup: InitialCheckout) -> Lease | None:

@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from palclient.connection_settings import ACCESS_KEY, SETTINGS
 from palclient.errors import ConfigError, IniError
 from palclient.formats.ini import IniDocument, IniWarning
+from palclient.messages.secrecy import SECRET_NAMES, hide_secrets, register_secret
 from palclient.models import ServerName
-from palclient.secrecy import SECRET_NAMES, hide_secrets, register_secret
 from palclient.text.lexical import QUOTES
 
 INI_KEY = ACCESS_KEY.key

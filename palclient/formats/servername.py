@@ -9,8 +9,8 @@ from __future__ import annotations
 import re
 
 from palclient.errors import ServerNameError
+from palclient.messages.secrecy import register_safe_host
 from palclient.models import Endpoint, ServerName
-from palclient.secrecy import register_safe_host
 from palclient.text.lexical import (
     IPV4,
     MAX_PORT,

@@ -7,13 +7,13 @@ from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 
-from palclient import logs
-from palclient.atomic_write import create_file
 from palclient.connection_settings import ACCESS_KEY, CA_FILE, PROXY
 from palclient.errors import PalError, explain
 from palclient.installer.decision import Decision, Reason
 from palclient.installer.source_file import KEYS
-from palclient.secrecy import hide_secrets
+from palclient.messages import logs
+from palclient.messages.secrecy import hide_secrets
+from palclient.platforms.atomic_write import create_file
 from palclient.text.excerpt import escape_unprintable
 
 LOG_SUFFIX = "-setup.log"

@@ -6,8 +6,8 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
-from palclient.atomic_write import TargetRemovedError, create_file, ensure_writable, replace_file
 from palclient.config.skipped_files import read_if_zero_filled
+from palclient.config.user_settings import SECTION, back_up_damaged_file
 from palclient.connection_settings import ACCESS_KEY, CA_FILE, PROXY, SERVERS, TLS
 from palclient.errors import ConfigError, explain
 from palclient.formats.ini import IniDocument, IniEntry, read_ini
@@ -22,7 +22,12 @@ from palclient.installer.decision import (
 )
 from palclient.installer.inputs import InstallerInput, contains_certificates, normalize_value
 from palclient.installer.source_file import KEYS, GivenValue
-from palclient.user_settings import SECTION, back_up_damaged_file
+from palclient.platforms.atomic_write import (
+    TargetRemovedError,
+    create_file,
+    ensure_writable,
+    replace_file,
+)
 
 # A client reads these from any section. It does the same for PROXY, but outside SERVERNAME's
 # section that may be the application's own key, which must not be overwritten.

@@ -22,7 +22,6 @@ from tenacity import (
     wait_fixed,
 )
 
-from palclient import logs
 from palclient.errors import ConfigError
 from palclient.integrations.held_seats import (
     BUDGET_CLOSED,
@@ -32,6 +31,7 @@ from palclient.integrations.held_seats import (
     make_budget_closed_error,
     retry_until_done,
 )
+from palclient.messages import logs
 from palclient.platforms.clock import monotonic
 
 # A waiting task retries at this interval, so that it notices when the budget is closed.

@@ -13,11 +13,11 @@ from tenacity import (
     retry_if_exception_type,
 )
 
-from palclient import logs
 from palclient.client.client import Client
 from palclient.client.lease import Lease
 from palclient.errors import ClientClosed, ConfigError, LeaseLost, PalError, SeatsTaken
 from palclient.formats.access_key import AccessKey
+from palclient.messages import logs
 from palclient.platforms.clock import monotonic
 
 # Frameworks kill their processes without notice. The seats then stay checked out for this long, or

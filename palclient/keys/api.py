@@ -12,12 +12,12 @@ import warnings
 from collections.abc import Collection
 from functools import lru_cache, partial
 
-from palclient import logs
 from palclient.client.arguments import check_keys, check_license_file
 from palclient.client.sources.local.license import explain_damage
 from palclient.errors import ActivationRefused, ConfigError, LocalLicenseRefused
 from palclient.keys import shop
 from palclient.keys.keyring import Keyring
+from palclient.messages import logs
 from palclient.platforms.clock import monotonic
 from palclient.product import Product
 from palclient.runtime.background import BackgroundCall

@@ -11,13 +11,13 @@ from __future__ import annotations
 import weakref
 from contextlib import suppress
 
-from palclient import logs
 from palclient.client import wall_clock
 from palclient.client.lease import Lease
 from palclient.client.sources.local.license import LocalLicense
 from palclient.errors import PalError
 from palclient.keys import keyring as keyring_module
 from palclient.keys.keyring import Keyring
+from palclient.messages import logs
 from palclient.models import LeaseState
 from palclient.platforms.clock import monotonic
 from palclient.runtime.background import BackgroundCall

@@ -1,9 +1,12 @@
 """Platform-specific code, shared by palclient and both servers.
 
 Belongs here: Windows and macOS calls, each with its counterpart on other systems.
-Does not: licensing logic or third-party imports, except pywin32 for the Windows service.
+Does not: licensing logic or third-party imports, except platformdirs, tenacity and pywin32.
 
     files.py            private files, file locks and file replacement
+    atomic_write.py     replace a file so that readers see the old or the new content
+    file_in_use.py      retry while another process has a file locked
+    directories.py      the application, configuration and state directories
     cifs.py             Windows permissions on an SMB share that Linux has mounted
     state_override.py   the state directory under the pytest fixtures
     ownership.py        explain why a server cannot write to its directory

@@ -8,7 +8,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from palclient.atomic_write import (
+from palclient.formats.ini import SIZE_LIMIT_BYTES, read_ini
+from palclient.platforms.atomic_write import (
     DEFAULTS,
     SCRATCH_PREFIX,
     WriteOptions,
@@ -19,9 +20,8 @@ from palclient.atomic_write import (
     is_last_copy,
     replace_file,
 )
-from palclient.file_in_use import open_with_retries, retry_while_locked
-from palclient.formats.ini import SIZE_LIMIT_BYTES, read_ini
 from palclient.platforms.cifs import is_on_cifs
+from palclient.platforms.file_in_use import open_with_retries, retry_while_locked
 from palclient.redirect.diff import format_diff
 from palclient.redirect.registry_values import plan_value_restore, read_value_digest, write_value
 from palclient.redirect.results import (

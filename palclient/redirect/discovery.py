@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from fnmatch import fnmatch
 from functools import partial
 
-from palclient.atomic_write import SCRATCH_PREFIX
+from palclient.platforms.atomic_write import SCRATCH_PREFIX
 from palclient.redirect.edit import make_directory_outcome, plan_edit, plan_new_file
 from palclient.redirect.missing_files import (
     find_empty_ancestor,

@@ -13,7 +13,6 @@ from collections.abc import Iterable
 from dataclasses import replace
 from functools import lru_cache
 
-from palclient.atomic_write import check_owner, ensure_writable
 from palclient.errors import ServerNameError
 from palclient.formats.ini import (
     IniDocument,
@@ -25,7 +24,9 @@ from palclient.formats.ini import (
 from palclient.formats.ini_edit import plan_insertion
 from palclient.formats.ini_servername_lint import has_empty_servername
 from palclient.formats.servername import parse_servername
+from palclient.messages.secrecy import hide_secrets
 from palclient.models import ServerName
+from palclient.platforms.atomic_write import check_owner, ensure_writable
 from palclient.redirect import search_filter
 from palclient.redirect.advisories import (
     warn_about_added_key,
@@ -49,7 +50,6 @@ from palclient.redirect.results import (
     make_failure_outcome,
     sha256,
 )
-from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import format_excerpt
 
 

@@ -14,7 +14,7 @@ import glob
 import os
 import re
 
-from palclient.atomic_write import SCRATCH_PREFIX, TARGET_REMOVED_TEXT
+from palclient.platforms.atomic_write import SCRATCH_PREFIX, TARGET_REMOVED_TEXT
 from palclient.redirect.results import FileOutcome, Status, Why
 
 _COPY_SUFFIX = re.compile(rf"{re.escape(SCRATCH_PREFIX)}[0-9a-f]+\.new$")

@@ -9,7 +9,7 @@ from contextlib import closing
 from operator import itemgetter
 from typing import NamedTuple
 
-from palclient.atomic_write import WriteOptions
+from palclient.platforms.atomic_write import WriteOptions
 from palclient.redirect.advisories import merge_added_key_warnings
 from palclient.redirect.apply import plan_restore
 from palclient.redirect.discovery import (

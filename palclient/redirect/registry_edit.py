@@ -10,10 +10,10 @@ from palclient.formats.search_path import (
     replace_entries,
     with_port,
 )
+from palclient.messages.secrecy import hide_secrets
 from palclient.redirect.partial_triads import explain_partial_triad
 from palclient.redirect.request import ServerNameEditOptions, normalize_servername
 from palclient.redirect.results import FileOutcome, Status, ValueChange, Why, sha256
-from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import escape_unprintable
 
 _MAX_VALUE_LENGTH = 32_767  # the limit for a Windows environment variable

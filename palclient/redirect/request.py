@@ -9,8 +9,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
 
-from palclient.atomic_write import DEFAULTS, WriteOptions
 from palclient.models import ServerName
+from palclient.platforms.atomic_write import DEFAULTS, WriteOptions
 from palclient.redirect.hosts import HostFilter, list_servers, matches_host_filter
 from palclient.text.lexical import QUOTES
 

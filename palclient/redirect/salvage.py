@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import re
 
-from palclient.file_in_use import open_with_retries
 from palclient.formats.ini import IniDocument
+from palclient.platforms.file_in_use import open_with_retries
 from palclient.text.decoding import detect_encoding
 from palclient.text.source import read_limited
 

@@ -11,9 +11,9 @@ from inspect import CO_COROUTINE, getattr_static
 from types import CoroutineType, FunctionType, MethodType
 from typing import Protocol
 
-from palclient import logs
 from palclient.core.renewal import IDLE_TIMEOUT_S
 from palclient.events import Acquired, Event, Listener
+from palclient.messages import logs
 from palclient.platforms.locks import new_lock
 from palclient.transport import is_urgent
 

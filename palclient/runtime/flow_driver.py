@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import Generic, Protocol
 
-from palclient import logs
 from palclient.core.flow import (
     Exchange,
     Flow,
@@ -21,6 +20,7 @@ from palclient.core.flow import (
     Result,
     TimerFired,
 )
+from palclient.messages import logs
 from palclient.platforms.locks import Waker
 
 NEVER = float("inf")

@@ -6,9 +6,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from palclient import logs
 from palclient.core.flow import Flow, RequestSender, Result
 from palclient.errors import ClientClosed
+from palclient.messages import logs
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import new_lock
 from palclient.runtime.flow_driver import NEVER, FlowDriver

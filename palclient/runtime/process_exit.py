@@ -15,8 +15,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Protocol
 
-from palclient import logs
 from palclient.core.flow import Flow, RequestSender
+from palclient.messages import logs
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import new_lock
 from palclient.runtime.blocking_runner import run

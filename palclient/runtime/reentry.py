@@ -17,7 +17,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from types import FrameType
 
-from palclient import logs
+from palclient.messages import logs
 from palclient.platforms.locks import get_unpatched, start_thread
 
 # The maximum wait in `hand_off` if palclient itself was interrupted. It leaves most of the check-in

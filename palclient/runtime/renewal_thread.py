@@ -13,15 +13,15 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 
-from palclient import logs
 from palclient.core import renewal
 from palclient.core.checkout import sleep
+from palclient.core.failover.routing import RequestRoutingContext
 from palclient.core.flow import Flow, Result
-from palclient.core.lease_table import LeaseTable
-from palclient.core.routing import RequestRoutingContext
+from palclient.core.leases.lease_table import LeaseTable
 from palclient.core.ttl_check import check_ttl_flow, min_safe_ttl_s
 from palclient.errors import ClientClosed, PalError
 from palclient.events import Event, Resumed
+from palclient.messages import logs
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import find_gevent, new_lock, start_thread
 from palclient.runtime.event_dispatch import ThreadEventDispatcher

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from palclient.secrecy import hide_secrets
+from palclient.messages.secrecy import hide_secrets
 
 MAX_EXCERPT_LENGTH = 100  # About one terminal line.
 

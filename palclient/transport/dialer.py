@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
-from palclient.core.address_search import is_ipv6
+from palclient.core.failover.address_search import is_ipv6
 from palclient.core.flow import SHORT_TIMEOUT_DETAIL, UNRESOLVED_DETAIL, FailureKind
 from palclient.platforms import CONNECTION_REFUSED_DELAY_S
 from palclient.platforms.clock import monotonic

@@ -18,7 +18,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from palclient.core.flow import FailureKind, PendingRequest
-from palclient.core.gateways import PROXY_MEANINGS
+from palclient.core.wire.gateways import PROXY_MEANINGS
 from palclient.errors import ConfigError
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import Waker

@@ -10,8 +10,8 @@ from typing import Any
 
 from palclient import __version__
 from palclient.core.flow import FailureKind, HttpRequest, PendingRequest
-from palclient.core.gateways import NOT_FORWARDED, explain_gateway
-from palclient.core.json_fields import MAX_SECONDS
+from palclient.core.wire.gateways import NOT_FORWARDED, explain_gateway
+from palclient.core.wire.json_fields import MAX_SECONDS
 from palclient.platforms.clock import MAX_FINITE_TIMEOUT_S, monotonic
 from palclient.transport.background_request import BackgroundHttpRequest, RawResponse
 from palclient.transport.body_limit import MAX_RESPONSE_BYTES, make_too_large_error

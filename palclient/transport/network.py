@@ -12,7 +12,7 @@ from typing import Any, cast
 from urllib.parse import quote
 
 from palclient.core.flow import FailureKind
-from palclient.core.gateways import PROXY_MEANINGS
+from palclient.core.wire.gateways import PROXY_MEANINGS
 from palclient.formats.proxy import HttpProxy
 from palclient.platforms.clock import monotonic
 from palclient.transport import is_urgent

@@ -9,7 +9,7 @@ from functools import cache
 from math import inf
 from typing import TypeVar
 
-from palclient.core.signatures import SignedLicense, SignedSeats
+from palclient.core.wire.signatures import SignedLicense, SignedSeats
 from palclient.errors import LicenseFileError
 from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
 from palclient.licenses.file.model import LicenseFile

@@ -24,8 +24,8 @@ from contextlib import contextmanager
 
 from palclient import __version__
 from palclient.errors import ConfigError, PalError
-from palclient.flags import RepeatedFlagDetector
-from palclient.logs import print_input_warning
+from palclient.messages.flags import RepeatedFlagDetector
+from palclient.messages.logs import print_input_warning
 from palclient.platforms.extras import format_requirement
 from palserver.cli import (
     check,

@@ -10,13 +10,13 @@ import subprocess
 import sys
 from pathlib import Path
 
-from palclient.directories import is_frozen
 from palclient.errors import ConfigError, explain
 from palclient.licenses.file.signing import new_key, read_key, require_cryptography, write_key
 from palclient.licenses.machine import machine_ids
 from palclient.licenses.request import Server, check_single_machine_hostid
+from palclient.messages.secrecy import hide_secrets
+from palclient.platforms.directories import is_frozen
 from palclient.platforms.files import describe_exposed_key
-from palclient.secrecy import hide_secrets
 from palserver.cli import run, settings_file
 from palserver.cli.arguments import parse_path
 from palserver.config.host.machine import resolve_local_addresses

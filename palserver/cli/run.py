@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from palclient.errors import ConfigError
-from palclient.secrecy import MIN_SECRET_LENGTH
+from palclient.messages.secrecy import MIN_SECRET_LENGTH
 from palserver.cli import etcd_config, settings_file
 from palserver.cli.arguments import (
     RaisingArgumentParser,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from itertools import islice
 
-from palclient.secrecy import hide_secrets
+from palclient.messages.secrecy import hide_secrets
 from palserver import clock
 from palserver.events.event import format_user_host
 from palserver.licensing.decision import RequestDecision

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 
-from palclient.file_in_use import rename_with_retries
+from palclient.platforms.file_in_use import rename_with_retries
 from palclient.platforms.files import create_private_database
 from palclient.text.pacing import paced
 from palserver.history.file import HistoryDatabase

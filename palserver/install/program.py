@@ -8,8 +8,8 @@ import sys
 from pathlib import Path
 from typing import NamedTuple
 
-from palclient.directories import is_frozen
 from palclient.errors import ConfigError
+from palclient.platforms.directories import is_frozen
 
 
 class InstalledService(NamedTuple):

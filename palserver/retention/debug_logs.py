@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
-from palclient.file_in_use import call_with_retries, rename_with_retries
+from palclient.platforms.file_in_use import call_with_retries, rename_with_retries
 from palclient.platforms.files import open_private
 from palclient.text.pacing import paced
 from palserver import clock

@@ -16,8 +16,8 @@ from logging.handlers import RotatingFileHandler
 from pathlib import Path
 
 from palclient.errors import PalError
+from palclient.messages.secrecy import hide_secrets
 from palclient.platforms.files import open_private
-from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import escape_unprintable
 from palserver.state_dir.error_suppressor import ErrorSuppressor
 from palserver.state_dir.file_writer import FileWriter, ThreadedFileWriter

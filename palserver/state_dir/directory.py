@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from palclient.directories import find_state_directory
 from palclient.errors import ConfigError, explain
+from palclient.platforms.directories import find_state_directory
 from palclient.platforms.files import make_private, make_private_directory, open_private, try_lock
 from palclient.platforms.ownership import explain_unwritable, get_current_account
 from palserver.model.alerts import Alert

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from palclient.file_in_use import rename_with_retries
+from palclient.platforms.file_in_use import rename_with_retries
 from palclient.platforms.files import open_private
 from palclient.text.source import read_limited
 

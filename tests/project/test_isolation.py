@@ -38,7 +38,7 @@ import os, subprocess, sys
 
 WRITE = '''
 import pathlib, platformdirs
-from palclient.directories import find_state_directory
+from palclient.platforms.directories import find_state_directory
 paths = [platformdirs.user_config_path(), platformdirs.user_data_path(), pathlib.Path.home()]
 for path in [*paths, find_state_directory("palclient")]:
     path.mkdir(parents=True, exist_ok=True)
@@ -57,7 +57,7 @@ def test_only_option_of_suite_is_inherited():
 """
 USER_DIRECTORY_TEST = """
 import platformdirs
-from palclient.directories import find_state_directory
+from palclient.platforms.directories import find_state_directory
 
 def test_user_directories_do_not_exist_yet():
     for path in find_state_directory("palclient"), platformdirs.user_config_path("palclient"):

@@ -12,9 +12,9 @@ from pathlib import Path
 import jinja2
 import pytest
 
-from palclient import flags
 from palclient.cli.arguments import file_name
-from palclient.core.lease_states import LeasePhase
+from palclient.core.leases.lease_states import LeasePhase
+from palclient.messages import flags
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = ("palclient", "palserver", "fakeserver")
@@ -204,4 +204,6 @@ def test_lease_phases_compared_by_name_exist():
 
 def test_flags_module_recognizes_file_name_argument_type():
     """It compares the function's name as a string, so a rename would break it silently."""
-    assert flags._is_file_name(file_name), "Update the name in palclient.flags._is_file_name."
+    assert flags._is_file_name(file_name), (
+        "Update the name in palclient.messages.flags._is_file_name."
+    )

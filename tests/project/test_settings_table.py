@@ -25,7 +25,7 @@ from fakeserver.fixtures.shell_settings import hide_mismatched_variables
 from palclient import read_ini
 from palclient.client.default_clients import read_config_environment
 from palclient.formats.ini_settings_lint import find_ignored_settings
-from palclient.secrecy import hide_secrets
+from palclient.messages.secrecy import hide_secrets
 
 shell = {"PALCLIENT_REGION": "north", "PALCLIENT_PHRASE": "a-long-and-plain-phrase"}
 os.environ.update(shell)

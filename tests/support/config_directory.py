@@ -2,7 +2,7 @@
 
 import pytest
 
-from palclient import secrecy
+from palclient.messages import secrecy
 from palserver import clock
 from palserver.config.files.loader import load_files
 from palserver.config.host import machine

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from palclient.core.lease_table import LeaseRecord
-from palclient.core.retry import RetryPolicy
+from palclient.core.failover.retry import RetryPolicy
+from palclient.core.leases.lease_table import LeaseRecord
 from palclient.errors import TriadUnavailable
 from palclient.models import Endpoint, Grant, Probe
 from tests.support.simulated.scripted_triad import (

@@ -15,11 +15,12 @@ from unittest.mock import patch
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from palclient import ConfigError, LocalLicenseRefused, install_license, read_license_file, secrecy
+from palclient import ConfigError, LocalLicenseRefused, install_license, read_license_file
 from palclient.licenses.file import line_restorer
 from palclient.licenses.file.signing import SigningKey
 from palclient.licenses.file.text_signing import sign_license
 from palclient.licenses.local_merge import list_valid_signatures
+from palclient.messages import secrecy
 
 # The same key in each run, so that an input that has failed fails again.
 _PRIVATE_KEY = Ed25519PrivateKey.from_private_bytes(bytes(32))

@@ -48,11 +48,6 @@ PARSER_TESTS = [
     "tests/unit/palclient/scenarios",
     "tests/integration/client/test_ignored_servernames.py",
 ]
-SEARCH_MODULES = """
-    address_search attempt_log attempt_schedule attempt_tracker batch_size dispatch failure_summary
-    long_poll node_table relay retry rollback routing search_limits server_selection
-    servername_check topology
-""".split()
 AREAS = {
     "seats": Area(
         ["palserver/licensing/**/[!u]*.py", "palserver/model/license_lines.py"],
@@ -112,14 +107,11 @@ AREAS = {
         ["palclient/formats/servername*.py", "palclient/formats/ini*.py"], PARSER_TESTS
     ),
     "master-search": Area(
-        [f"palclient/core/{module}.py" for module in SEARCH_MODULES],
+        ["palclient/core/failover"],
         ["tests/unit/palclient/core", "tests/simulation/failover"],
     ),
     "reports": Area(
-        [
-            f"palclient/core/{module}.py"
-            for module in ("relay_probe", "status_query", "usage_report")
-        ],
+        ["palclient/core/status_query.py", "palclient/core/usage_report.py"],
         ["tests/unit/palclient/core"],
     ),
     "redirect": Area(
@@ -128,7 +120,7 @@ AREAS = {
             "tests/unit/palclient/redirect",
             "tests/unit/palclient/cli/redirect/test_path_lists.py",
             "tests/unit/palclient/cli/redirect/test_registry.py",
-            "tests/unit/palclient/test_secrecy.py",
+            "tests/unit/palclient/messages/test_secrecy.py",
             "tests/integration/redirect",
         ],
     ),

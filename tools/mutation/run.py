@@ -50,7 +50,11 @@ PROCESS_MARGIN_S = 60
 OUTCOMES = {0: "survived", KILLED_EXIT_CODE: "killed", TIMEOUT_EXIT_CODE: "timed out"}
 
 # A mutant of this code could search the whole disk, and rewrite the files that it finds.
-SANDBOX_ONLY = ("palclient/redirect/", "palclient/cli/redirect/", "palclient/atomic_write.py")
+SANDBOX_ONLY = (
+    "palclient/redirect/",
+    "palclient/cli/redirect/",
+    "palclient/platforms/atomic_write.py",
+)
 
 
 def find_ignored_ranges(code):

@@ -24,8 +24,8 @@ from palclient.licenses.file.server_lines import (
     compute_heartbeat_timeout_s,
 )
 from palclient.licenses.file.supersede import get_start_date
+from palclient.messages.secrecy import hide_in_values
 from palclient.models import ROLES
-from palclient.secrecy import hide_in_values
 
 
 def add_subcommand(subparsers: Any) -> None:

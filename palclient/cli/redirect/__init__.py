@@ -25,7 +25,6 @@ from itertools import chain
 from operator import attrgetter
 from typing import NamedTuple
 
-from palclient.atomic_write import WriteOptions, create_file
 from palclient.cli.arguments import forbid_conflicts, json_if_interrupted, parse_arguments
 from palclient.cli.exit_codes import ExitCode
 from palclient.cli.output import (
@@ -64,7 +63,9 @@ from palclient.errors import ConfigError, TriadUnavailable, explain
 from palclient.formats.registry_names import format_reg_file, is_value_path
 from palclient.formats.search_path import find_server_entries
 from palclient.formats.servername import parse_servername
-from palclient.logs import print_input_warning
+from palclient.messages.logs import print_input_warning
+from palclient.messages.secrecy import hide_secrets
+from palclient.platforms.atomic_write import WriteOptions, create_file
 from palclient.redirect.apply import check_readable
 from palclient.redirect.file_batches import BatchLimits
 from palclient.redirect.parallel_planning import plan_files
@@ -86,7 +87,6 @@ from palclient.redirect.results import (
 )
 from palclient.redirect.run_history import RunSummary, clean_up_killed_runs, list_runs, register_run
 from palclient.redirect.undo_journal import new_journal_path
-from palclient.secrecy import hide_secrets
 
 
 class _VerifyResult(NamedTuple):

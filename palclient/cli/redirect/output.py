@@ -27,9 +27,10 @@ from palclient.cli.output import (
     quote_argument,
 )
 from palclient.cli.redirect.overview import FULL_REPORT_HINT, MAX_LINES_PER_KIND
+from palclient.config.flexnet_settings import Outranking
 from palclient.errors import ConfigError, explain
-from palclient.flexnet_settings import Outranking
 from palclient.formats.registry_names import is_value_path
+from palclient.messages.secrecy import hide_secrets
 from palclient.redirect.discovery import get_host_or_directory, is_unc
 from palclient.redirect.results import (
     Advisory,
@@ -40,7 +41,6 @@ from palclient.redirect.results import (
     is_file_removed,
 )
 from palclient.redirect.run_history import RunSummary
-from palclient.secrecy import hide_secrets
 from palclient.text.excerpt import escape_unprintable
 from palclient.text.formulas import escape_cell
 

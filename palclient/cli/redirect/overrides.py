@@ -7,8 +7,8 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
 from palclient.cli.output import print_message
+from palclient.config.flexnet_settings import Outranking, find_outranking
 from palclient.errors import ConfigError
-from palclient.flexnet_settings import Outranking, find_outranking
 from palclient.formats.ini import read_ini
 from palclient.formats.registry_names import (
     SHARED_VARIABLE,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from palclient.api_phrases import AFTER_REFRESH, SERVERS_ARGUMENT
 from palclient.client.connection.config_loader import ConfigLoader
 from palclient.client.connection.route import LicenseServerRoute
 from palclient.config import Config, find_site_config
@@ -10,9 +9,9 @@ from palclient.config.model import ARGUMENT_PREFIX, VARIABLE_PREFIX
 from palclient.connection_settings import ACCESS_KEY, INI_FILE, SERVERS
 from palclient.core.error_messages import ADVICE
 from palclient.core.flow import Flow
-from palclient.core.protocol import UNAUTHORIZED
-from palclient.core.redirect_policy import RedirectAction, RedirectTrigger, decide_redirect
+from palclient.core.leases.redirect_policy import RedirectAction, RedirectTrigger, decide_redirect
 from palclient.core.status_query import diagnose_servername
+from palclient.core.wire.protocol import UNAUTHORIZED
 from palclient.errors import (
     CheckoutDenied,
     NoServerReachable,
@@ -21,6 +20,7 @@ from palclient.errors import (
     TriadUnavailable,
 )
 from palclient.formats.access_key import explain_quoted_key
+from palclient.messages.api_phrases import AFTER_REFRESH, SERVERS_ARGUMENT
 from palclient.platforms.clock import monotonic
 from palclient.runtime.file_io import BackgroundFileTask, poll_flow
 from palclient.runtime.process_exit import list_seat_owners

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from palclient import logs
-from palclient.core.servername_check import MismatchKind, ServerNameFinding, check_topology
-from palclient.core.topology import Topology
+from palclient.core.failover.servername_check import MismatchKind, ServerNameFinding, check_topology
+from palclient.core.failover.topology import Topology
+from palclient.messages import logs
 
 
 class ServerNameWarningLogger:

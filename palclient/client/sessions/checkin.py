@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 from palclient.client.connection.route import LicenseServerRoute
 from palclient.core.checkout import CheckinResult, send_checkin
+from palclient.core.failover.routing import RequestRoutingContext
 from palclient.core.flow import Flow
-from palclient.core.lease_table import LeaseTable
-from palclient.core.protocol import MAX_IDS
-from palclient.core.routing import RequestRoutingContext
+from palclient.core.leases.lease_table import LeaseTable
+from palclient.core.wire.protocol import MAX_IDS
 from palclient.events import Event, Returned
 from palclient.platforms.clock import monotonic
 

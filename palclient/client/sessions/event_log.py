@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from palclient import events, logs
+from palclient import events
+from palclient.messages import logs
 from palclient.models import Grant
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from palclient.client.sessions.record_context import get_lease_context
-from palclient.core.lease_record import LeaseRecord
+from palclient.core.leases.lease_record import LeaseRecord
 from palclient.runtime.file_io import BackgroundFileTask
 
 # Long enough that a busy disk causes no gap in a lease.

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
 
-from palclient import logs
 from palclient.client.arguments import DEFAULT_TIMEOUT_S, get_process_holder, make_closed_error
 from palclient.client.connection.config_loader import LOAD_BLOCK_S, ConfigLoader
 from palclient.client.connection.route import LicenseServerRoute
@@ -15,6 +14,7 @@ from palclient.client.sessions.pool import SessionPool
 from palclient.client.sessions.session import ClusterSession
 from palclient.core.flow import Flow
 from palclient.errors import ConfigError
+from palclient.messages import logs
 from palclient.models import Holder
 from palclient.runtime import process_exit
 from palclient.runtime.blocking_runner import run

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
-from palclient.core.lease_record import LeaseRecord
+from palclient.core.leases.lease_record import LeaseRecord
 
 if TYPE_CHECKING:
     from palclient.client.sources.lease_context import LeaseContext

@@ -6,7 +6,7 @@ import os
 from typing import Protocol
 from weakref import WeakValueDictionary
 
-from palclient.core.queue_policy import WaitingCalls
+from palclient.core.leases.queue_policy import WaitingCalls
 
 
 class _Session(Protocol):

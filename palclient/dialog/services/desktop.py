@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import sys
 
-from palclient.directories import find_state_directory, is_frozen
 from palclient.errors import ConfigError
+from palclient.platforms.directories import find_state_directory, is_frozen
 from palclient.platforms.files import make_private_directory
 from palclient.product import is_link
 

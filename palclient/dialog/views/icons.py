@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
 from math import hypot
 
-from palclient import logs
 from palclient.dialog.views.colors import blend_colors, parse_color
 from palclient.errors import explain
+from palclient.messages import logs
 
 PNG_SIGNATURE = b"\x89PNG\r\n\x1a\n"
 # A line with round caps in the unit square: (x1, y1, x2, y2, half its width).

@@ -13,7 +13,7 @@ from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.server_lines import ServerLine, VendorLine
 from palclient.licenses.file.supersede import find_superseding_lines, get_start_date
-from palclient.secrecy import hide_secrets
+from palclient.messages.secrecy import hide_secrets
 from palclient.text.excerpt import escape_unprintable
 
 LineFields = Mapping[str, str]

@@ -8,7 +8,7 @@ import secrets
 from collections import Counter
 from pathlib import Path
 
-from palclient.secrecy import hide_secrets
+from palclient.messages.secrecy import hide_secrets
 from palclient.text.excerpt import escape_unprintable
 from palserver.config.changes.comparison import ConfigSummary
 from palserver.config.files.fingerprint import list_config_paths

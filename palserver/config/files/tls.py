@@ -22,8 +22,8 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from palclient.directories import is_frozen
 from palclient.errors import ConfigError, explain
+from palclient.platforms.directories import is_frozen
 from palclient.text.lexical import normalize_host
 from palclient.text.pem import explain_certificate_error, is_der, read_pem
 from palserver.config.files.tls_key import read_tls_key

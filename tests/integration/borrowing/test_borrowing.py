@@ -34,17 +34,17 @@ from palclient import (
     Lost,
     NoServerReachable,
     SeatsTaken,
-    atomic_write,
     cli,
 )
 from palclient.client import shared_lease
 from palclient.client.sources.borrowed import files as borrowed_files
 from palclient.client.sources.borrowed.offline_use import checkout_borrowed_seat
-from palclient.core.lease_table import LeaseRecord
-from palclient.core.protocol import CheckoutRequest
+from palclient.core.leases.lease_table import LeaseRecord
+from palclient.core.wire.protocol import CheckoutRequest
 from palclient.diagnosis import collector
 from palclient.diagnosis.data import DiagnosticData
 from palclient.models import Holder
+from palclient.platforms import atomic_write
 from tests.support.processes.children import (
     FAST_HEARTBEAT_S,
     SLOW_HEARTBEAT_S,

@@ -23,7 +23,7 @@ from fakeserver import FakeTriad
 from palclient import Client, cli, read_lmstat
 from palclient.cli import output
 from palclient.cli.config import run as run_config
-from palclient.environment import Environment
+from palclient.config.environment import Environment
 from palclient.platforms.clock import monotonic
 from palclient.transport.connection import PooledConnection
 from tests.support.processes.children import (

@@ -16,7 +16,7 @@ from fakeserver import FakeTriad
 from palclient import Lost, Reacquired, Recovered, Resumed, Suspect, cli
 from palclient.cli.exec import ChildProcess, make_loss_listener
 from palclient.cli.exit_codes import ExitCode
-from palclient.core.lease_table import STALLED_REASON, UNCONFIRMED_REASON
+from palclient.core.leases.lease_table import STALLED_REASON, UNCONFIRMED_REASON
 from tests.support.processes.children import (
     FAST_HEARTBEAT_S,
     SLOW_HEARTBEAT_S,

@@ -39,7 +39,7 @@ from tests.support.stubs.faulty_servers import Behavior, StubServer
 from tests.support.stubs.scripted_nodes import ScriptedNode
 
 SHORT_TIMEOUT_S = 0.9  # for checkouts that must fail, but only after trying all three servers
-MAX_REQUESTS_PER_NODE = 3  # per probe period; see core/server_selection.py
+MAX_REQUESTS_PER_NODE = 3  # per probe period; see core/failover/server_selection.py
 MAX_REQUESTS_UNTIL_TIMEOUT = 2 * MAX_REQUESTS_PER_NODE  # SHORT_TIMEOUT_S spans two periods
 needs_linux = pytest.mark.skipif(
     sys.platform != "linux", reason="only Linux drops the SYN of a full queue"

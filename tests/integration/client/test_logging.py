@@ -6,7 +6,8 @@ from tests.support.processes.children import PythonProcess
 
 PROGRAM = """
 import logging.config
-from palclient import Client, logs
+from palclient import Client
+from palclient.messages import logs
 handler = {"class": "logging.StreamHandler", "stream": "ext://sys.stdout"}
 settings = {"version": 1, "handlers": {"out": handler}, "root": {"handlers": ["out"]}}
 logging.config.dictConfig(settings)

@@ -6,7 +6,7 @@ import palclient.cli
 import palserver.cli
 from palclient import ConfigError
 from palclient.client.sources.borrowed import files as borrowed_files
-from palclient.directories import list_config_directories
+from palclient.platforms.directories import list_config_directories
 
 pwd = pytest.importorskip("pwd", reason="POSIX: the password database")
 USER_NAME_VARIABLES = "LOGNAME", "USER", "LNAME", "USERNAME"

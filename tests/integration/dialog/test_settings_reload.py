@@ -7,8 +7,8 @@ import pytest
 from palclient import checkout
 from palclient.dialog.controller import settings_monitor
 from palclient.dialog.controller.dialog_controller import ButtonAction, PageKind
-from palclient.file_in_use import call_with_retries
 from palclient.issuing import Feature
+from palclient.platforms.file_in_use import call_with_retries
 from tests.support.fixtures.dialogs import start_signed_server, wait_for_lease, wait_for_page
 from tests.support.processes.children import wait_until
 from tests.support.processes.servers import ServerProcess, new_checkout_id

@@ -210,7 +210,7 @@ def test_missing_cryptography_package_is_reported_once_on_stderr(
 
     # Make the import fail, and clear the record of warnings that earlier tests printed.
     monkeypatch.setitem(sys.modules, "cryptography", None)
-    monkeypatch.setattr("palclient.logs._printed_warnings", {})
+    monkeypatch.setattr("palclient.messages.logs._printed_warnings", {})
 
     with monkeypatch.context() as patch:
         patch.setattr("logging.root.handlers", [])  # The application has not configured logging.

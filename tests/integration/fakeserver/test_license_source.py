@@ -15,7 +15,7 @@ from fakeserver import FakeNode, FakeTriad, FakeTriadError
 from fakeserver.__main__ import main
 from fakeserver.runtime import driver
 from palclient import CheckoutDenied, Client, cli
-from palclient.core.servername_check import compare_configuration
+from palclient.core.failover.servername_check import compare_configuration
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.signing import new_key
 from palclient.licenses.file.text_signing import sign_license

@@ -10,10 +10,10 @@ import pytest
 import palclient
 from palclient import Client, ConfigError, LeaseLost, Lost, PalError, checkout, cli
 from palclient.client import wall_clock
-from palclient.directories import find_state_directory
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses.file.signing import new_key
 from palclient.licenses.file.text_signing import sign_license
+from palclient.platforms.directories import find_state_directory
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
 from tests.support.processes.servers import HOST, ServerProcess
 

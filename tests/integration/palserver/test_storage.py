@@ -90,7 +90,7 @@ def test_grant_is_synced_to_disk_before_response(server, tmp_path):
 
 def test_lease_survives_server_restart(server, monkeypatch):
     # Renew frequently instead of shortening the TTL, which a slow restart could exceed.
-    monkeypatch.setattr("palclient.core.lease_table.renewal_due_at", lambda at, *_: at + 0.5)
+    monkeypatch.setattr("palclient.core.leases.lease_table.renewal_due_at", lambda at, *_: at + 0.5)
     server.start()
     with Client(server.servername, timeout=WAIT_TIMEOUT_S) as client, client.checkout("F") as lease:
         original_grant = lease.grant

@@ -4,8 +4,9 @@ import os
 
 import pytest
 
-from palclient import Client, ConfigError, cli, file_in_use
+from palclient import Client, ConfigError, cli
 from palclient.licenses.file.signing import new_key, write_key
+from palclient.platforms import file_in_use
 from tests.support.processes.windows_events import open_exclusively
 from tests.support.systems import is_private, windows_only
 

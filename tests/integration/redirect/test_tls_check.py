@@ -181,7 +181,7 @@ def test_server_without_port_is_tested_on_port_that_verification_found(fleet, mo
     fleet.add_client("")
     with closing(ReservedPort("127.0.0.1", 0)) as unused:
         ports = (unused.address[1], fleet.server.port)
-        monkeypatch.setattr("palclient.core.topology.DEFAULT_PORTS", ports)
+        monkeypatch.setattr("palclient.core.failover.topology.DEFAULT_PORTS", ports)
         fleet.servername = "@127.0.0.1"
         [note] = fleet.list_notes()
     assert f"is required by {fleet.server.port}@127.0.0.1" in note

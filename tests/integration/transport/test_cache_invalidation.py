@@ -15,7 +15,7 @@ import trustme
 
 from palclient import AsyncClient, Client, TriadUnavailable
 from palclient.core.flow import FailureKind, HttpResponse
-from palclient.core.signatures import _make_failure
+from palclient.core.wire.signatures import _make_failure
 from palclient.formats.proxy import HttpProxy
 from palclient.issuing import PublisherKey
 from palclient.platforms.clock import monotonic

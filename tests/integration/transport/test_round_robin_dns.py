@@ -106,7 +106,7 @@ def round_robin_triad(start_servers):
 def long_attempts(monkeypatch):
     """With ``timeout=0``, an attempt that times out on a busy machine would not be repeated."""
     monkeypatch.setattr("palclient.core.lease_timing.DEFAULT_ATTEMPT_TIMEOUTS_S", (TIMEOUT_S,))
-    monkeypatch.setattr("palclient.core.topology.CONNECT_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr("palclient.core.failover.topology.CONNECT_TIMEOUT_S", TIMEOUT_S)
     # A slow connection would otherwise be overtaken by one to the next address.
     monkeypatch.setattr("palclient.transport.dialer.CONNECTION_ATTEMPT_DELAY_S", TIMEOUT_S)
 

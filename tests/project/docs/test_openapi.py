@@ -19,12 +19,12 @@ from fakeserver.model import events as server_events
 from fakeserver.model.node_config import FakeNodeConfig
 from fakeserver.model.peer_messages import Message
 from fakeserver.node.node import NodeStateMachine
-from palclient.core import protocol
 from palclient.core.error_messages import ADVICE, CLIENT_ERRORS
 from palclient.core.flow import FailureKind, HttpRequest, HttpResponse
-from palclient.core.protocol import NOT_SERVING, ROLE_INDEPENDENT
-from palclient.core.status_request import StatusReply, StatusRequest
 from palclient.core.usage_report import UsageReply, UsageRequest
+from palclient.core.wire import protocol
+from palclient.core.wire.protocol import NOT_SERVING, ROLE_INDEPENDENT
+from palclient.core.wire.status_request import StatusReply, StatusRequest
 from palclient.models import Grant, Holder, Role
 from palserver.model import problems
 from palserver.model.requests import Renew, Return

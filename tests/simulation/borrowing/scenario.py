@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from palclient import Client, Holder, PalError, computer_id, install_license
 from palclient.client import wall_clock
 from palclient.client.sources.borrowed.files import get_owner, iter_stored_seats
-from palclient.core.lease_table import TRIAL_CLAIM_INTERVAL_S
+from palclient.core.leases.lease_table import TRIAL_CLAIM_INTERVAL_S
 from palclient.issuing import Feature, issue_on
 from tests.support.simulated.clients import (
     SERVERNAME,

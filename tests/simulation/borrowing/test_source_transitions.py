@@ -8,7 +8,7 @@ import pytest
 
 from palclient import PalError, SeatsTaken
 from palclient.client.sources.borrowed.files import iter_stored_seats
-from palclient.core.lease_table import TRIAL_CLAIM_INTERVAL_S
+from palclient.core.leases.lease_table import TRIAL_CLAIM_INTERVAL_S
 from tests.simulation.borrowing.scenario import IDLE_TIMEOUT_S, SEATS, RandomBorrowingSimulation
 from tests.support.simulated.clients import TTL_S, ClientSimulation, SimulatedProcess
 

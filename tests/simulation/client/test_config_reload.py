@@ -9,7 +9,7 @@ import pytest
 import palclient
 from palclient import Client, PalError, TriadUnavailable
 from palclient.client.connection import config_loader
-from palclient.directories import SITE_DIRECTORY
+from palclient.platforms.directories import SITE_DIRECTORY
 from tests.simulation.client.helpers import logged_warnings
 from tests.support.simulated.clients import SERVERNAME, TTL_S
 from tests.support.simulated.redirects import ONE_SEAT, TWO_SEATS
@@ -109,7 +109,7 @@ def test_fallback_ini_takes_effect_10_seconds_after_active_ini_is_removed(
     The period starts at the file's change, although the client only notices it ``missing_s`` later.
     """
     monkeypatch.setattr(
-        "palclient.environment.find_application_directory", lambda: str(scenario.directory)
+        "palclient.config.environment.find_application_directory", lambda: str(scenario.directory)
     )
     publisher_keys = scenario.admin.client_options["publisher_keys"]
     first_ini = scenario.directory / "first.ini"
@@ -142,7 +142,7 @@ def test_fallback_ini_takes_effect_10_seconds_after_active_ini_is_removed(
 def first_ini(scenario, monkeypatch):
     """A copy of site.ini. Both files are in the application's directory."""
     monkeypatch.setattr(
-        "palclient.environment.find_application_directory", lambda: str(scenario.directory)
+        "palclient.config.environment.find_application_directory", lambda: str(scenario.directory)
     )
     first_ini = scenario.directory / "first.ini"
     first_ini.write_text(scenario.admin.ini_path.read_text())
@@ -233,7 +233,9 @@ def test_deleted_site_file_stays_in_effect_for_10_seconds(scenario, monkeypatch,
     site_dir = scenario.directory / "site"
     site_dir.mkdir()
     config_dirs = ((SITE_DIRECTORY, str(site_dir)),)
-    monkeypatch.setattr("palclient.environment.list_config_directories", lambda _: config_dirs)
+    monkeypatch.setattr(
+        "palclient.config.environment.list_config_directories", lambda _: config_dirs
+    )
     # Require an access key. With LICENSE_SITE_SETTINGS, the user's file inherits the site's key.
     scenario.admin.secure_server(has_tls=False)
     site_ini = Path(shutil.copy(scenario.admin.ini_path, site_dir / "palclient.ini"))

@@ -7,7 +7,7 @@ import pytest
 
 import palclient
 from palclient import Client, LeaseLost, Lost, Reacquired, SeatsTaken, Waiting
-from palclient.core import queue_policy
+from palclient.core.leases import queue_policy
 from palserver.licensing.handlers.checkouts import CheckoutHandler
 from palserver.model.requests import Checkout, Usage
 from tests.simulation.client.helpers import PERPETUAL

@@ -236,7 +236,7 @@ def test_disabling_tls_affects_new_checkout_but_not_existing_lease(scenario, mon
     drop TLS silently.
     """
     monkeypatch.setattr(
-        "palclient.environment.find_application_directory", lambda: str(scenario.directory)
+        "palclient.config.environment.find_application_directory", lambda: str(scenario.directory)
     )
     publisher_keys = scenario.admin.client_options["publisher_keys"]
     ini_names = ("first.ini", "site.ini")

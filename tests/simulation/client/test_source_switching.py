@@ -7,7 +7,7 @@ import pytest
 import palclient
 from palclient import CheckoutDenied, Client, Reacquired
 from palclient.client import wall_clock
-from palclient.core.lease_table import TRIAL_CLAIM_INTERVAL_S
+from palclient.core.leases.lease_table import TRIAL_CLAIM_INTERVAL_S
 from tests.simulation.client.helpers import PERPETUAL, TODAY, TOMORROW, source_of
 from tests.support.simulated.clients import TTL_S
 from tests.support.simulated.server import DAY_S

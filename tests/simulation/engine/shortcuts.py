@@ -13,10 +13,11 @@ from functools import cache
 from typing import Any
 from unittest.mock import patch
 
-from palclient.core import dispatch, protocol, server_selection
-from palclient.core.borrowing import BorrowRequest
+from palclient.core.failover import dispatch, server_selection
 from palclient.core.flow import HttpRequest
-from palclient.core.protocol import CheckinRequest, CheckoutRequest, LongPoll, RenewRequest
+from palclient.core.wire import protocol
+from palclient.core.wire.borrowing import BorrowRequest
+from palclient.core.wire.protocol import CheckinRequest, CheckoutRequest, LongPoll, RenewRequest
 from palserver.model.requests import Checkout, ClientCall, Renew, Return
 
 PRODUCT_PACKAGES = ("fakeserver", "palserver", "palclient")

@@ -5,9 +5,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from palclient import ActivationRefused, PalError, checkout, logs
+from palclient import ActivationRefused, PalError, checkout
 from palclient.client.sources.local import key_store
 from palclient.keys import api, keyring
+from palclient.messages import logs
 from tests.support.simulated.subscriber_window import PAYMENT_DECLINED
 from tests.support.simulated.subscribers import DAY_S, HOUR_S, MINUTE_S
 

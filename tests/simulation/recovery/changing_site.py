@@ -161,12 +161,12 @@ class ReconfigurableDeployment:
         """Make the client search this site's directories, and resolve only its host names."""
         locations = (("user", "user"), ("site", "site"))
         app_dir = str(self.directory / "app")
-        patch("palclient.environment.find_application_directory", lambda: app_dir)
+        patch("palclient.config.environment.find_application_directory", lambda: app_dir)
         config_dirs = [
             (f"config directory of the {owner}", str(self.paths[location].parent))
             for owner, location in locations
         ]
-        patch("palclient.environment.list_config_directories", lambda _: tuple(config_dirs))
+        patch("palclient.config.environment.list_config_directories", lambda _: tuple(config_dirs))
         original_getaddrinfo = socket.getaddrinfo
 
         def resolve(host, port, family=0, type=0, proto=0, flags=0):  # noqa: A002, PLR0917

@@ -14,7 +14,7 @@ from time import sleep
 import pytest
 
 from palclient.client.sessions.session import ClusterSession
-from palclient.core.lease_table import LeaseTable
+from palclient.core.leases.lease_table import LeaseTable
 from palclient.runtime import event_dispatch
 
 LINE_PAUSE_S = 0.1

@@ -7,8 +7,8 @@ from dataclasses import replace
 from typing import Any
 
 from palclient.core.flow import PendingRequest
-from palclient.core.lease_states import LeasePhase
-from palclient.core.lease_table import RENEWABLE, LeaseRecord, LeaseTable
+from palclient.core.leases.lease_states import LeasePhase
+from palclient.core.leases.lease_table import RENEWABLE, LeaseRecord, LeaseTable
 from palclient.core.renewal import checkin_loop, claim_loop, expiry_loop, renewal_loop
 from palclient.events import Event
 from palclient.models import Grant

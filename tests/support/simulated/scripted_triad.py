@@ -16,11 +16,11 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from palclient.core.checkout import CheckoutProgress, CheckoutResult, CheckoutTimeouts, checkout
+from palclient.core.failover.retry import RetryPolicy
+from palclient.core.failover.routing import RequestRoutingContext
+from palclient.core.failover.topology import NodeResponded, TopologyTracker, new_topology
 from palclient.core.flow import FailureKind, Flow, HttpResponse, PendingRequest, Result
-from palclient.core.protocol import CheckoutRequest, NodeInfo
-from palclient.core.retry import RetryPolicy
-from palclient.core.routing import RequestRoutingContext
-from palclient.core.topology import NodeResponded, TopologyTracker, new_topology
+from palclient.core.wire.protocol import CheckoutRequest, NodeInfo
 from palclient.events import MasterChanged, Waiting
 from palclient.formats.servername import parse_servername
 from palclient.models import ROLES, Endpoint, Holder, Role

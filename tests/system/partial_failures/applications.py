@@ -11,7 +11,7 @@ import time
 from contextlib import suppress
 
 from palclient import Client, PalError
-from palclient.core import protocol
+from palclient.core.wire import protocol
 
 MAX_RUN_TIME_S = 900
 

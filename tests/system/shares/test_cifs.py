@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from palclient.atomic_write import replace_file
 from palclient.cli import main as run_palclient
 from palclient.errors import ConfigError
+from palclient.platforms.atomic_write import replace_file
 from palclient.redirect import plan_redirect
 from palclient.redirect.undo_journal import UndoJournal
 from tests.support import security_descriptors as security

@@ -7,7 +7,7 @@ from typing import Self
 
 from palclient.client.sources.borrowed.requests import BorrowRequestSender
 from palclient.core.flow import Flow
-from palclient.core.lease_table import LeaseRecord
+from palclient.core.leases.lease_table import LeaseRecord
 
 
 class BorrowOperationLock:

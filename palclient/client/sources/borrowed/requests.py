@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from palclient import logs
 from palclient.client.sessions.session import ClusterSession
 from palclient.core import error_messages
 from palclient.core.checkout import sleep
-from palclient.core.dispatch import send_to_master
+from palclient.core.failover.dispatch import send_to_master
+from palclient.core.failover.retry import RetryPolicy
+from palclient.core.failover.routing import MasterResponse, MasterUnavailableResult
 from palclient.core.flow import Flow, FlowStep
-from palclient.core.protocol import (
+from palclient.core.seat_files import BorrowedSeatRecord
+from palclient.core.wire.protocol import (
     CheckinReply,
     CheckinRequest,
     CheckoutRequest,
@@ -19,10 +21,8 @@ from palclient.core.protocol import (
     RenewRequest,
     Request,
 )
-from palclient.core.retry import RetryPolicy
-from palclient.core.routing import MasterResponse, MasterUnavailableResult
-from palclient.core.seat_files import BorrowedSeatRecord
 from palclient.errors import CheckoutDenied, ClientClosed, ConfigError, PalError
+from palclient.messages import logs
 from palclient.platforms.clock import monotonic
 
 # The timeout for each background attempt to finish an operation.

@@ -11,8 +11,6 @@ from functools import partial
 from hashlib import sha256
 from pathlib import Path
 
-from palclient import logs
-from palclient.atomic_write import create_file, replace_file
 from palclient.client.arguments import check_keys, check_license_file
 from palclient.client.sources.local.license import (
     check_installable,
@@ -20,9 +18,7 @@ from palclient.client.sources.local.license import (
     has_trial_expired,
     read_today,
 )
-from palclient.directories import find_state_directory
 from palclient.errors import ConfigError, LicenseFileError, LocalLicenseRefused, explain
-from palclient.file_in_use import retry_while_locked
 from palclient.licenses.file.feature_lines import FeatureLine
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
@@ -33,6 +29,10 @@ from palclient.licenses.local_merge import (
     omit_lines,
     would_lose_lines,
 )
+from palclient.messages import logs
+from palclient.platforms.atomic_write import create_file, replace_file
+from palclient.platforms.directories import find_state_directory
+from palclient.platforms.file_in_use import retry_while_locked
 from palclient.platforms.files import best_effort_lock, make_private_directory
 
 _LOCK_TIMEOUT_S = 10.0

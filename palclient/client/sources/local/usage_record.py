@@ -7,11 +7,11 @@ from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 
-from palclient.atomic_write import create_file, replace_file
 from palclient.core.lease_timing import MAX_TIMESTAMP
-from palclient.directories import find_state_directory
 from palclient.errors import ConfigError, explain
-from palclient.file_in_use import open_with_retries
+from palclient.platforms.atomic_write import create_file, replace_file
+from palclient.platforms.directories import find_state_directory
+from palclient.platforms.file_in_use import open_with_retries
 from palclient.platforms.files import make_private_directory
 
 FORMAT = 1

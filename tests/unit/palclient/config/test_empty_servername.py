@@ -12,8 +12,8 @@ from palclient import (
     save_servername,
 )
 from palclient.config import APP, INI_NAMES, ServerOverride, find_site_config
+from palclient.config.user_settings import save_override
 from palclient.formats.access_key import AccessKey
-from palclient.user_settings import save_override
 from tests.support.fixtures.user_settings import write_ini_file
 
 pytestmark = pytest.mark.usefixtures("settings_environ")

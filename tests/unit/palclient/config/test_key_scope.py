@@ -4,9 +4,9 @@ import pytest
 
 from palclient import find_servername, parse_servername, save_servername
 from palclient.config import APP, INI_NAMES, ServerOverride
+from palclient.config.user_settings import save_override
 from palclient.dialog.services.arguments import CheckoutArguments
 from palclient.formats.access_key import parse_access_key
-from palclient.user_settings import save_override
 from tests.support.fixtures.user_settings import write_ini_file
 
 pytestmark = pytest.mark.usefixtures("settings_environ")

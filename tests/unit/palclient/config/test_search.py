@@ -17,11 +17,11 @@ import pytest
 
 from palclient import save_servername
 from palclient.config import Config, find_servername, find_site_config
-from palclient.directories import is_frozen, list_config_directories
-from palclient.environment import Environment, get_environment
+from palclient.config.environment import Environment, get_environment
+from palclient.config.flexnet_settings import find_outranking
 from palclient.errors import ConfigError, IniError, ServerNameError
-from palclient.flexnet_settings import find_outranking
 from palclient.formats.servername import parse_servername
+from palclient.platforms.directories import is_frozen, list_config_directories
 from tests.support.fixtures.user_settings import write_ini_file
 
 

@@ -6,8 +6,8 @@ import pytest
 
 from palclient import ConfigError, IniError, find_servername, parse_servername, save_servername
 from palclient.config import ServerOverride
-from palclient.directories import SITE_DIRECTORY, USER_DIRECTORY
-from palclient.environment import Environment
+from palclient.config.environment import Environment
+from palclient.platforms.directories import SITE_DIRECTORY, USER_DIRECTORY
 from tests.support.fixtures.user_settings import write_ini_file
 from tests.support.privileges import as_nobody, unprivileged_directory
 

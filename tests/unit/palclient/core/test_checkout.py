@@ -8,7 +8,7 @@ from itertools import pairwise
 import pytest
 
 from palclient.core.checkout import send_checkin
-from palclient.core.protocol import MAX_LONG_POLL_S
+from palclient.core.wire.protocol import MAX_LONG_POLL_S
 from palclient.errors import (
     CheckoutDenied,
     CheckoutTimeout,

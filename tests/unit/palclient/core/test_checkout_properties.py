@@ -8,8 +8,8 @@ from random import Random
 import pytest
 
 from palclient.core.checkout import CheckoutProgress, CheckoutTimeouts, checkout
+from palclient.core.failover.routing import RequestRoutingContext
 from palclient.core.flow import FailureKind, PendingRequest
-from palclient.core.routing import RequestRoutingContext
 from palclient.errors import PalError
 from tests.support.simulated.manual_search import (
     ELECTING,

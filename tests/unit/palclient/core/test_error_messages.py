@@ -7,8 +7,8 @@ import json
 import pytest
 
 from palclient.core import error_messages
-from palclient.core.protocol import ErrorReply, GrantReply, QueuedReply, RenewRequest
-from palclient.core.routing import MasterUnavailableResult
+from palclient.core.failover.routing import MasterUnavailableResult
+from palclient.core.wire.protocol import ErrorReply, GrantReply, QueuedReply, RenewRequest
 from palclient.errors import (
     CheckoutDenied,
     CheckoutTimeout,

@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from palclient.core.failover.retry import RetryPolicy
 from palclient.core.lease_timing import (
     attempt_timeout_s,
     base_attempt_timeout_s,
     renewal_due_at,
     valid_until,
 )
-from palclient.core.retry import RetryPolicy
 from palclient.core.ttl_check import min_safe_ttl_s
 from tests.support.core_factories import make_lease_record
 

@@ -7,7 +7,7 @@ from contextlib import nullcontext
 import pytest
 
 from palclient.core.flow import TimerFired
-from palclient.core.lease_table import LeaseTable
+from palclient.core.leases.lease_table import LeaseTable
 from palclient.core.renewal import IDLE_TIMEOUT_S, wait_until_empty
 
 

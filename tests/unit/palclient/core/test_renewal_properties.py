@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from palclient.core.flow import FailureKind, PendingRequest
-from palclient.core.lease_states import LeasePhase
+from palclient.core.leases.lease_states import LeasePhase
 from palclient.events import Reacquired
 from tests.support.simulated.renewal import SimulatedLeaseRenewer
 from tests.support.simulated.runner import ScriptedResponse

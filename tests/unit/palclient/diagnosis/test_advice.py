@@ -7,8 +7,8 @@ import pytest
 
 from palclient import CheckoutTimeout, NodeStatus, NoQuorum, find_servername
 from palclient.cli.status import _explain_no_master, _print_status, _print_warnings
-from palclient.core.servername_check import check_topology
-from palclient.core.topology import new_topology
+from palclient.core.failover.servername_check import check_topology
+from palclient.core.failover.topology import new_topology
 from palclient.diagnosis.checks import run_checks
 from palclient.diagnosis.data import DiagnosticData
 from palclient.diagnosis.doctor import Diagnosis

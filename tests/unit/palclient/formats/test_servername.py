@@ -11,8 +11,8 @@ import pytest
 
 from palclient.errors import ConfigError, PalError, ServerNameError
 from palclient.formats.servername import parse_servername
+from palclient.messages.secrecy import hide_secrets
 from palclient.models import Endpoint
-from palclient.secrecy import hide_secrets
 
 TRIMMED_CHARS = " \t'\v\f\x1a\r\n"
 TRIAD = "27000@lic1,27000@lic2,27000@lic3"

@@ -10,8 +10,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from palclient.atomic_write import TargetRemovedError
 from palclient.installer import target_file
+from palclient.platforms.atomic_write import TargetRemovedError
 from tests.support.installation import (
     KEY,
     NEW,

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from palclient.atomic_write import WriteOptions
 from palclient.errors import ConfigError, ServerNameError
+from palclient.platforms.atomic_write import WriteOptions
 from palclient.redirect.plan import make_ini, plan_redirect, plan_undo, undo_redirect
 from palclient.redirect.results import RedirectInterrupted, Status, Why
 from palclient.redirect.run_history import clean_up_killed_runs, list_runs

@@ -5,7 +5,8 @@ from __future__ import annotations
 import threading
 from typing import Any
 
-from palclient import Client, logs
+from palclient import Client
+from palclient.messages import logs
 
 
 class StubRenewalLoop:

@@ -26,7 +26,7 @@ from pathlib import Path
 import pytest
 
 from palclient.config import find_servername
-from palclient.environment import Environment
+from palclient.config.environment import Environment
 from palclient.errors import ConfigError, ServerNameError
 from palclient.formats.ini import read_ini
 from palclient.formats.servername import parse_servername

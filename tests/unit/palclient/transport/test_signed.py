@@ -11,7 +11,7 @@ import pytest
 
 from palclient import read_license_file
 from palclient.core.flow import HttpResponse
-from palclient.core.signatures import signed_payload
+from palclient.core.wire.signatures import signed_payload
 from palclient.licenses.file.signing import new_key
 from palclient.licenses.validation import validate_files
 from palclient.transport import signed

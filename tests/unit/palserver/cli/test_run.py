@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from palclient import ConfigError
-from palclient.secrecy import MIN_SECRET_LENGTH
+from palclient.messages.secrecy import MIN_SECRET_LENGTH
 from palserver.cli import run
 from palserver.install import systemd
 from palserver.wire.codec import MAX_REQUESTED_TTL_S

@@ -8,7 +8,8 @@ from types import SimpleNamespace
 import pytest
 import trustme
 
-from palclient import ConfigError, secrecy
+from palclient import ConfigError
+from palclient.messages import secrecy
 from palclient.platforms.ownership import get_current_account
 from palserver import cli
 from palserver.cli import service_settings

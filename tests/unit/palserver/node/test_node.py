@@ -268,7 +268,9 @@ def make_checkout(feature):
 def test_missing_access_key_counts_as_denial_only_for_checkout_on_master(
     server, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr("palclient.secrecy._registered_keys", ())  # Loading a key registers it.
+    monkeypatch.setattr(
+        "palclient.messages.secrecy._registered_keys", ()
+    )  # Loading a key registers it.
     server.stop()
     server.settings = replace(server.settings, access_keys=tmp_path / "keys")
     server.settings.access_keys.write_text(ACCESS_KEY)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from palclient.core.protocol import LongPoll, RenewRequest, encode
+from palclient.core.wire.protocol import LongPoll, RenewRequest, encode
 from palserver.wire.relay import parse_relay_header
 
 

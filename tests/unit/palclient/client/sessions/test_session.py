@@ -10,9 +10,9 @@ import pytest
 from palclient import Client, ClientClosed, LeaseState
 from palclient.client.lease import Lease
 from palclient.client.sessions.session import ClusterSession
+from palclient.core.failover.topology import NodeResponded
 from palclient.core.flow import PendingRequest
-from palclient.core.lease_table import LeaseRecord
-from palclient.core.topology import NodeResponded
+from palclient.core.leases.lease_table import LeaseRecord
 from palclient.models import ROLES, Grant
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import Waker

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from palclient import ConfigError
-from palclient.secrecy import MIN_SECRET_LENGTH, hide_secrets
+from palclient.messages.secrecy import MIN_SECRET_LENGTH, hide_secrets
 from palserver.config.files.access_keys import check_access_key_exposure, read_access_keys
 from palserver.wire.guard import hash_access_key
 from tests.support.simulated.configured_server import ACCESS_KEY

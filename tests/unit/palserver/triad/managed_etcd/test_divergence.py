@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from palclient.core.json_fields import MAX_TEXT
+from palclient.core.wire.json_fields import MAX_TEXT
 from palserver import clock
 from palserver.triad.etcd.client import EtcdClient, EtcdError
 from palserver.triad.etcd.member_config import build_members

@@ -17,11 +17,11 @@ from palclient import (
 )
 from palclient.client.sources.local import install as installing
 from palclient.client.sources.local.license import read_today
-from palclient.directories import find_state_directory
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses.file.feature_lines import format_date
 from palclient.licenses.file.lexer import SIZE_LIMIT_BYTES
 from palclient.licenses.file.text_signing import sign_license
+from palclient.platforms.directories import find_state_directory
 
 OTHER_HOSTID = "0200DEADBEEF"
 

@@ -1,0 +1,7 @@
+"""What palclient and its servers print: logs, warnings and redaction.
+
+secrecy.py      redact private keys and access keys
+logs.py         the ``palclient`` logger
+api_phrases.py  the parts of messages that use Python syntax, and their command-line wording
+flags.py        detect repeated command-line flags
+"""
