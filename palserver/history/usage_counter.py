@@ -48,6 +48,11 @@ class UsageRow(NamedTuple):
         """The additive fields, from ``seat_s`` on."""
         return self[5:]
 
+    @property
+    def is_wait_cause(self) -> bool:
+        """Whether this row counts a feature's `SEAT_WAITS` or `RULE_WAITS`, not its usage."""
+        return self.feature.endswith((SEAT_WAITS, RULE_WAITS))
+
     def with_counters(self, counters: Iterable[float], *, peak: int) -> UsageRow:
         """Return a row for the same day, feature and user, with new values and no limit."""
         return UsageRow._make([self.day, self.feature, self.user, peak, 0, *counters])

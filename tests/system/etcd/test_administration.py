@@ -106,6 +106,17 @@ def test_remove_and_report_work_on_standby_and_survive_failover(triad):
     assert tertiary.run_command("report").returncode == 1
 
 
+def test_report_on_standby_charts_a_wait_for_several_seats_as_a_shortage(triad, tmp_path):
+    """The pool never fills, so only the master's record of the wait's cause shows the shortage."""
+    triad.write_license(F="permanent 3")
+    triad.start()
+    triad.checkout()
+    assert triad.checkout(user="bob", count=3, queue=True).status == 202
+    page = tmp_path / "usage.html"
+    assert triad.nodes[2].run_command("report", "--html", str(page)).returncode == 0
+    assert '<rect class="short"' in page.read_text("utf-8")
+
+
 def test_removing_thousands_of_checkouts_causes_no_failover(triad):
     """The master must keep its role while it stores more removals than fit one etcd transaction."""
     triad.write_license("HEARTBEAT_INTERVAL=3", F="permanent 3000")
