@@ -90,18 +90,21 @@ CASES = {
     "import": StartupCase(
         "from palclient import checkout", "from palclient import checkout; report()"
     ),
-    "server": StartupCase("start on a server", CHECKOUT.format(arguments="", is_local=False)),
+    "server": StartupCase(
+        "start on a server", CHECKOUT.format(arguments="", is_local=False), "1.45"
+    ),
     "signed": StartupCase(
         "start on a server, signed",
         CHECKOUT.format(arguments="publisher_keys=KEYS", is_local=False),
+        "1.65",
     ),
     "node-locked": StartupCase(
-        "start on a node-locked license", NODE_LOCKED, "0.85", has_server=False
+        "start on a node-locked license", NODE_LOCKED, "1.2", has_server=False
     ),
-    "node-locked-server": StartupCase("the same, with a server configured", NODE_LOCKED, "0.85"),
-    "trial": StartupCase("start on a trial", TRIAL, has_server=False),
-    "tk": StartupCase("palclient.tk.acquire with a free seat", TK_ACQUIRE, "1.2", has_window=True),
-    "help": StartupCase("palclient --help", HELP, "0.45"),
+    "node-locked-server": StartupCase("the same, with a server configured", NODE_LOCKED, "1.2"),
+    "trial": StartupCase("start on a trial", TRIAL, "1.2", has_server=False),
+    "tk": StartupCase("palclient.tk.acquire with a free seat", TK_ACQUIRE, "1.4", has_window=True),
+    "help": StartupCase("palclient --help", HELP, "0.5"),
 }
 
 

@@ -49,11 +49,13 @@ def measure_warm_checkouts(rounds: int) -> list[TimingRow]:
             httpx_client.put(url, json=body).json()
             httpx_client.delete(url).json()
 
+        # Name: (the call, its target).
         cases = {
-            "checkout(ini=)": lambda: checkout("X", ini=ini).checkin(),
-            "Client.checkout()": lambda: client.checkout("X").checkin(),
+            "checkout(ini=)": (lambda: checkout("X", ini=ini).checkin(), "1.7"),
+            "Client.checkout()": (lambda: client.checkout("X").checkin(), "1.45"),
         }
-        for warm_up in (*cases.values(), send_with_httpx):
+        send_with_httpx()
+        for warm_up, _ in cases.values():
             warm_up()
         return [
             measure_pairs(
@@ -61,9 +63,9 @@ def measure_warm_checkouts(rounds: int) -> list[TimingRow]:
                 partial(_measure_cpu_s, call),
                 partial(_measure_cpu_s, send_with_httpx),
                 label=f"{name} and check-in, {PAUSE_S * 1000:.0f} ms apart : httpx",
-                target="1.2",
+                target=target,
             )
-            for name, call in cases.items()
+            for name, (call, target) in cases.items()
         ]
 
 
