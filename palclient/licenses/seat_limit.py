@@ -58,7 +58,8 @@ def _find_repeated_lines(joined: LicenseFile) -> Iterator[int]:
     seen = set[tuple[int, str, bool]]()
     for line in joined.features:
         if line.kind == "FEATURE" and line.count is not None:
-            key = joined.file_of(line.line), line.name, bool(line.superseded_by)
-            if key in seen:
+            file_id = joined.file_of(line.line)
+            key = file_id, line.name, bool(line.superseded_by)
+            if key in seen or (file_id, line.name, False) in seen:
                 yield line.line
             seen.add(key)

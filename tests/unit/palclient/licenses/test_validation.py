@@ -250,6 +250,25 @@ def test_pasted_replacement_with_too_many_seats_is_an_error():
     assert "at most 10,000,000" in error.text
 
 
+@pytest.mark.parametrize("old_seats", [8, 99_999_999])
+def test_pasted_line_with_too_many_seats_still_supersedes(old_seats):
+    lines = [
+        f"FEATURE CAM acme 1.0 permanent {old_seats}",
+        "FEATURE CAM acme 1.0 permanent 5 ISSUED=1-jan-2030",
+        "FEATURE CAM acme 1.0 permanent 99999999 SUPERSEDE ISSUED=1-jan-2030",
+    ]
+    assert count_seats(validate_texts(make_signed_license(KEY, HEADER, *lines))) == {"CAM": 5}
+
+
+def test_pasted_line_with_too_many_seats_is_ignored_while_its_replacement_waits():
+    lines = [
+        "FEATURE CAM acme 1.0 31-dec-2030 5 ISSUED=1-jan-2030",
+        "FEATURE CAM acme 1.0 permanent 99999999",
+        "INCREMENT CAM acme 1.0 permanent 8 SUPERSEDE ISSUED=1-jan-2030 START=1-jan-2031",
+    ]
+    assert count_seats(validate_texts(make_signed_license(KEY, HEADER, *lines))) == {"CAM": 5}
+
+
 def test_pasted_line_may_reach_seat_limit():
     pasted = make_signed_license(KEY, HEADER, "FEATURE CAM acme 1.0 permanent 10000000")
     result = validate_texts(FIVE_SEAT_LICENSE + pasted.removeprefix(HEADER))
