@@ -191,6 +191,8 @@ async def list_backups(etcd: EtcdClient, file: Path) -> dict[str, str]:
     Maps each history ID to its server's name, or to "" if the backup is incomplete. ``file`` is not
     opened; its name selects the kind of history, such as per-user or per-host.
     """
+    # A listing has a long timeout, so first find out with a small read whether etcd is available.
+    await etcd.read(etcd.key_range(key_prefix(file) + SERVER_KEY))
     keys = await list_keys(etcd, key_prefix(file))
     # Keys have the form KIND/HISTORY_ID/..., and the server's name is written last.
     server_names: dict[str, str] = {}

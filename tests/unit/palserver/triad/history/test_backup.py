@@ -8,6 +8,7 @@ import pytest
 from palserver.history.file import HOSTS_FILE, HistoryDatabase, read_rows
 from palserver.history.usage_counter import ALL_USERS, UsageRow
 from palserver.model.timing import HOUR_S
+from palserver.triad.etcd.client import EtcdError
 from palserver.triad.history import backup as backup_module
 from palserver.triad.history.backup import (
     MIN_SYNC_INTERVAL_S,
@@ -17,6 +18,7 @@ from palserver.triad.history.backup import (
     list_backups,
     read_backup,
 )
+from tests.simulation.etcd_triad.etcd_cluster import MEMBERS
 
 DAYS = [f"2026-01-0{day}" for day in range(1, 6)]
 WALL_S = 1.7e9
@@ -208,6 +210,14 @@ def test_failed_upload_is_retried_after_interval(process, history, backup):
     assert stored_days(process) == []
     process.advance(0.5)
     assert stored_days(process) == [DAYS[0]]
+
+
+def test_listing_backups_fails_promptly_if_etcd_is_down(process, history):
+    process.cluster.down.update(MEMBERS)
+    started_at = process.world.now
+    with pytest.raises(EtcdError):
+        process.run(list_backups(process.etcd, history.path))
+    assert process.world.now - started_at < 2 * process.etcd.timeout_s
 
 
 def test_lost_backup_is_restored_after_idle_hour(process, history, backup):
