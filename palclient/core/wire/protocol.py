@@ -2,7 +2,7 @@
 
 ``docs/reference/protocol.md`` and ``openapi.yaml`` define the contract, which the servers implement
 independently. Each request class builds its own HTTP request and parses its own replies. The other
-requests are in ``status_request.py``, ``usage_report.py`` and ``borrowing.py``. A malformed
+requests are in ``status_request.py``, ``borrowing.py`` and ``core/usage_report.py``. A malformed
 reply raises ``InvalidReplyError`` and is treated as no response.
 """
 
