@@ -18,9 +18,9 @@ from tests.support.processes.released_servers import (
     run_admin_command,
     versioned_triad,
 )
-from tests.support.releases import STORED_FIXTURES_DIR, release_source
+from tests.support.releases import STORED_FIXTURES_DIR, source_to_record
 
-source = release_source(sys.argv[1])
+source = source_to_record(sys.argv[1])
 fixture_dir = STORED_FIXTURES_DIR / sys.argv[1] / "former"
 
 
@@ -53,8 +53,9 @@ def store_server_state(name, node, statuses):
     shutil.copy(node.license_file, directory)
     (directory / "statuses.json").write_text(json.dumps(statuses))
     for file in "served.json", "servers.json", "waits.json":
-        text = (node.state_dir / file).read_text().replace(str(node.directory.parent), "/FOLDER")
-        (directory / "state" / file).write_text(text)
+        if (path := node.state_dir / file).exists():
+            text = path.read_text().replace(str(node.directory.parent), "/FOLDER")
+            (directory / "state" / file).write_text(text)
     if (node.state_dir / "triad.db").exists():
         shutil.copy(node.state_dir / "triad.db", directory / "state")
 

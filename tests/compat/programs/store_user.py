@@ -15,12 +15,12 @@ from pathlib import Path
 import palclient
 from palclient.client import wall_clock
 from palclient.config import INI_NAMES, ServerOverride
+from palclient.config.user_settings import save_override
 from palclient.dialog.local_terms import claim_reminder
 from palclient.formats.access_key import AccessKey
 from palclient.issuing import Feature, PublisherKey, Server, issue_license
 from palclient.licenses import computer
 from palclient.platforms import machine
-from palclient.user_settings import save_override
 
 fixture_dir = Path(sys.argv[1]).resolve() / "user"
 fixture_dir.mkdir()
