@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import replace
 
@@ -55,11 +55,10 @@ def find_oversized_orders(joined: LicenseFile) -> Iterator[FeatureLine]:
 
 def _find_repeated_lines(joined: LicenseFile) -> Iterator[int]:
     """Yield the numbers of repeated FEATURE lines. A line does not repeat one that it replaces."""
-    seen = set[tuple[int, str, bool]]()
+    superseders = defaultdict[tuple[int, str], set[int | None]](set)
     for line in joined.features:
         if line.kind == "FEATURE" and line.count is not None:
-            file_id = joined.file_of(line.line)
-            key = file_id, line.name, bool(line.superseded_by)
-            if key in seen or (file_id, line.name, False) in seen:
+            of_earlier_lines = superseders[joined.file_of(line.line), line.name]
+            if not of_earlier_lines <= {line.line}:
                 yield line.line
-            seen.add(key)
+            of_earlier_lines.add(line.superseded_by)

@@ -269,6 +269,15 @@ def test_pasted_line_with_too_many_seats_is_ignored_while_its_replacement_waits(
     assert count_seats(validate_texts(make_signed_license(KEY, HEADER, *lines))) == {"CAM": 5}
 
 
+def test_pasted_line_with_too_many_seats_is_ignored_while_first_lines_replacement_waits():
+    lines = [
+        "FEATURE CAM acme 1.0 31-dec-2030 5 ISSUED=1-jan-2029",
+        "FEATURE CAM acme 1.0 31-dec-2030 99999999 ISSUED=1-jan-2030",
+        "FEATURE CAM acme 1.0 permanent 8 SUPERSEDE ISSUED=1-jan-2030 START=1-jan-2031",
+    ]
+    assert count_seats(validate_texts(make_signed_license(KEY, HEADER, *lines))) == {"CAM": 5}
+
+
 def test_pasted_line_may_reach_seat_limit():
     pasted = make_signed_license(KEY, HEADER, "FEATURE CAM acme 1.0 permanent 10000000")
     result = validate_texts(FIVE_SEAT_LICENSE + pasted.removeprefix(HEADER))
