@@ -93,7 +93,7 @@ def test_like_copies_nothing_that_belongs_to_one_order(desk, flags):
 
 def test_conflicting_terms_must_be_typed(desk, sign_template_file, capsys):
     sign_template_file("FEATURE CAD acme 1 permanent 1\nFEATURE CAM acme 2 permanent 1 BORROW=5")
-    flags = f"--like signed.lic --key {desk.key_path}"
+    flags = f"--like signed.lic --key {desk.key_path.name}"
     assert_rejected(desk, capsys, flags, "specify --version, --borrow")
     desk.issue("--feature CAD=1 --version 3 --borrow 0", like="signed.lic")
 
