@@ -60,6 +60,44 @@ def test_no_failure_unless_most_siblings_are_clients():
     assert list_named_directories("pcs") == []
 
 
+def add_computers(count, products=("Draw", "Write")):
+    for number in range(count):
+        for product in products:
+            add_file(f"site/{len(products)}-{number}/Suite/{product}/app.ini")
+        add_file(f"site/{len(products)}-{number}/Tools/Zip/notes.txt")
+        Path(f"site/{len(products)}-{number}/Suite/Updates").mkdir()
+
+
+@pytest.mark.parametrize("pattern", ["site/*/Suite/*/*.ini", "site/*/*/*/app.ini"])
+def test_directory_that_is_empty_on_most_computers_does_not_hide_offline_one(pattern):
+    add_computers(5)
+    add_file("site/2-0/Suite/Updates/app.ini")
+    Path("site/off").mkdir()
+    assert list_named_directories(pattern) == ["off"]
+
+
+def test_directory_that_is_empty_under_most_arguments_does_not_fail():
+    add_computers(3)
+    assert list_named_directories(*map(str, Path("site").glob("*/Suite"))) == []
+
+
+def test_empty_directories_beside_single_product_count_as_counterparts():
+    add_computers(1)
+    add_computers(4, products=["Draw"])
+    assert list_named_directories("site/*/Suite/*/*.ini") == []
+
+
+@pytest.mark.parametrize("labs, offline", [(1, 1), (4, 1), (2, 2), (5, 3)])
+def test_offline_computer_fails_although_other_labs_use_its_name(labs, offline):
+    for lab in range(labs):
+        add_file(f"labs/{lab}/pc1/app.ini")
+        add_file(f"labs/{lab}/pc2/app.ini")
+        Path(f"labs/{lab}/pc3").mkdir()
+        if lab >= offline:
+            add_file(f"labs/{lab}/pc3/app.ini")
+    assert list_named_directories("labs/*/*/app.ini") == ["pc3"] * offline
+
+
 def test_final_check_fails(capsys):
     assert main(["pcs", "--to", "1@new"]) == 1
     capsys.readouterr()
