@@ -9,4 +9,5 @@
 - `seat_selector` picks the seat indexes, relocating other holders if necessary.
 - `borrow_conversion` passes held seats to a checkout that borrows, extends or returns them.
 - `write_planner` turns the result into seat table records.
+- `linger_rules` frees the checked-in seats that would linger while others wait.
 """
