@@ -78,3 +78,16 @@ def test_failure_is_recorded_as_one_short_printable_line():
     assert "Bad file" in event.detail
     assert event.detail.isprintable()
     assert len(event.detail) < 2 * MAX_DETAIL_LENGTH
+
+
+@pytest.mark.parametrize("host", ["pc", None])
+def test_failed_removal_is_recorded_with_holder_and_caller(host):
+    events = []
+    execute = AsyncMock(side_effect=PalError("No master."))
+    handler = with_audit_log(execute, SimpleNamespace(record=events.extend))
+    with pytest.raises(PalError):
+        asyncio.run(handler("remove", {"feature": "F", "user": "ann", "host": host, "by": ADMIN}))
+    (event,) = events
+    assert (event.feature, event.user, event.host, event.seats) == ("F", "ann", host or "", 0)
+    assert event.address == ADMIN["address"]
+    assert event.detail == "Failed: No master. Requested by eve@desk."
