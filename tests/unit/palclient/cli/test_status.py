@@ -6,8 +6,8 @@ import json
 import pytest
 
 from palclient import cli, read_lmstat
-from palclient.cli.status import _explain_no_master
-from palclient.models import Endpoint, NodeStatus, TriadStatus
+from palclient.cli.status import StatusReport, _explain_no_master, _print_text_report
+from palclient.models import ROLES, Endpoint, NodeStatus, TriadStatus
 
 DATE_LINE = "Flexible License Manager status on Thu 12/31/2026 {}:50\n"
 SERVER_LINES = (
@@ -61,6 +61,37 @@ def test_no_master_explanation_depends_on_node_states_and_warnings(
     assert expected_text in _explain_no_master(
         TriadStatus(nodes=tuple(nodes), master=None), is_from_file=False
     )
+
+
+@pytest.mark.parametrize(
+    "states, first_words, is_definite",
+    [
+        ("no_quorum no_quorum unreachable", "No seats are granted, and running", True),
+        ("no_quorum no_quorum no_quorum", "No seats are granted, and running", True),
+        ("unreachable no_quorum unreachable", "No seats are granted, unless the other two", False),
+        ("unreachable unreachable unreachable", "SERVERNAME", False),
+        ("no_quorum standby unreachable", "SERVERNAME", False),
+    ],
+)
+def test_status_is_definite_only_if_two_servers_have_no_quorum(
+    states, first_words, is_definite, capsys
+):
+    nodes = [
+        NodeStatus(
+            endpoint=Endpoint(host=role.value),
+            state=state,
+            role=role,
+            quorum=state == "standby",
+            master=ROLES[2] if state == "standby" else None,
+            triad=("@a", "@b", "@c"),
+        )
+        for role, state in zip(ROLES, states.split(), strict=True)
+    ]
+    report = StatusReport(TriadStatus(nodes=tuple(nodes), master=None), (), "--servers")
+    _print_text_report(report, is_paginated=True)
+    output = capsys.readouterr().out
+    assert output.startswith(first_words)
+    assert ("No server is serving" in output) is is_definite
 
 
 def test_status_fails_only_if_all_vendor_daemons_are_down(run_status_from):

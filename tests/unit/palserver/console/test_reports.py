@@ -2,6 +2,7 @@
 
 import re
 from datetime import date, timedelta
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -79,6 +80,15 @@ def test_groups_appear_once_defined_but_in_csv_only_on_request(server, admin):
     assert "design users" in admin.get_text("/console/usage")
     assert "design" in admin.get("/console/usage.csv", by="group").body
     assert "design" not in admin.get("/console/usage.csv").body
+
+
+def test_name_of_csv_says_if_figures_are_incomplete(server, admin):
+    def download_name():
+        return admin.get("/console/usage.csv").headers["content-disposition"]
+
+    assert "incomplete" not in download_name()
+    server.admin.history = AsyncMock(return_value={"rows": [], "missing": ["No quorum."]})
+    assert download_name().endswith('-incomplete.csv"')
 
 
 def test_busiest_features_are_charted_if_there_are_too_many(server, admin, monkeypatch):
