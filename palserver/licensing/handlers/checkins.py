@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from palserver.licensing.decision import BUSY_RESPONSE, MAX_PENDING_RECORDS, RequestDecision
+from palserver.licensing.handlers.shortages import describe_exit
 from palserver.licensing.term_state import MasterTermState
 from palserver.licensing.tracking.sharing import SUITE_PREFIX
 from palserver.model.problems import ApiResponse
@@ -35,9 +36,10 @@ def handle_checkin(state: MasterTermState, request: Return, now: float) -> Reque
         seat = state.table.first_seat(checkout_id)
         tombstone = state.table.get_tombstone(checkout_id)
         results[checkout_id] = seat is not None
-        queue_records, queue_events = state.leave_queue(checkout_id, "GIVEN UP")
-        records += queue_records
-        events += queue_events
+        if entry := state.queue.find_entry(checkout_id):
+            queue_records, _ = state.leave_queue(checkout_id)
+            records += queue_records
+            events.append(describe_exit(entry, "GIVEN UP"))
         if tombstone is not None:
             required_write = max(required_write, state.get_write_number(tombstone))
             continue
