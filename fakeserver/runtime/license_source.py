@@ -17,6 +17,7 @@ from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.options.reader import OptionsFile, read_options_file
 from palserver.model.addresses import format_server_name
 from palserver.model.license_lines import PoolLicenseLine, format_expiry_date
+from palserver.model.problems import to_utc_datetime
 from palserver.model.roles import Role
 
 
@@ -61,6 +62,7 @@ def read_license(settings: NodeSettings) -> LoadedLicense:
         validate_triad_license,
     )
     from palclient.licenses import enforcement
+    from palclient.licenses.active_lines import find_mixed_lines
     from palclient.licenses.file.reader import read_license_file
     from palserver.licensing.checks import license_check
     from palserver.licensing.rules import pool_lines
@@ -71,14 +73,19 @@ def read_license(settings: NodeSettings) -> LoadedLicense:
     )
     if rejection is not None:
         raise LicenseFileError(str(rejection), path=rejection.path, line=rejection.line)
-    not_served = enforcement.find_unserved_lines(license_file, strict=False)
+    mixed = find_mixed_lines(license_file, to_utc_datetime(config.wall_epoch_s).date())
+    served = replace(
+        license_file, features=tuple(x for x in license_file.features if x not in mixed)
+    )
+    not_served = [*enforcement.find_unserved_lines(served, strict=False)]
+    not_served += sorted((line.line, "its feature has floating seats") for line in mixed)
     facts = {
         "file": license_file.path,
         "problems": [str(problem) for problem in license_file.problems],
         "not_served": [f"line {line}: {reason}" for line, reason in not_served],
         "not_enforced": list_unenforced_settings(license_file, None),
     }
-    lines = pool_lines.build_pool_lines(license_file, strict=False)
+    lines = pool_lines.build_pool_lines(served, strict=False)
     signed_text = settings.credentials.license_text
     if signed_text and signed_text != license_file.text:
         # Clients reject unsigned license terms, so hide those edited since the test publisher

@@ -53,6 +53,11 @@ POOL_FULL_REASONS = frozenset({"seats-taken", "over-max", "reserved"})
 REMOVED = "removed"
 # A missing or wrong access key. A node that is not master reports it in term 0.
 UNAUTHORIZED = "unauthorized"
+# The titles of "not-included" and "over-max" for a feature with named users. Released servers send
+# them, so they must never be reworded.
+NOT_NAMED_TITLE = "The user is not a licensed named user"
+NAMED_SEAT_TITLE = "The named user's seat is in use"
+NAMED_MESSAGE_KEYS = {NOT_NAMED_TITLE: "not-named", NAMED_SEAT_TITLE: "named-seat-in-use"}
 
 
 # --- replies --------------------------------------------------------------------------------------
@@ -168,7 +173,7 @@ class CheckinReply(NamedTuple):
 class ErrorReply(NamedTuple):
     """A node's error reply (RFC 9457), such as a denial or "not-master".
 
-    The client acts on ``name``; the texts are only for display. ``may_have_acted`` means that the
+    The client acts on ``name``; the texts only affect messages. ``may_have_acted`` means that the
     seats may have been taken despite the error, because the master was deposed while storing the
     grant. ``queued`` counts the other checkouts that wait for the denied seats, or is 0 if unknown.
     """
@@ -194,7 +199,8 @@ class ErrorReply(NamedTuple):
     @property
     def message_key(self) -> str:
         """The key of the text that explains this denial to an end user."""
-        return choose_message_key(self.name, self.in_use, self.total)
+        key = choose_message_key(self.name, self.in_use, self.total)
+        return NAMED_MESSAGE_KEYS.get(self.title, key)
 
     @property
     def is_master(self) -> bool | None:

@@ -8,6 +8,7 @@ Module map:
     addresses     expand IPv6 addresses and patterns for matching
     networks      parse and index networks and address ranges
     selection     find the features and license lines that a rule applies to
+    named_users   read the lists of named users
     lint          warn about names that can never match
     joined_lines  warn about options hidden by missing line breaks
     enforcement   warn about rules with an unexpected effect

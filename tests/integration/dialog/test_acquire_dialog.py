@@ -1,5 +1,6 @@
 """The dialog that ``acquire`` opens, driven without a window against a real server."""
 
+import getpass
 import sys
 import threading
 from functools import wraps
@@ -302,6 +303,21 @@ def test_excluded_user_is_referred_to_administrator(open_dialog, server):
     page = wait_for_page(open_dialog(servers=server.start().servername), PageKind.REFUSED)
     assert page.text.startswith("You are not allowed to use F")
     assert "Ask your administrator" in page.text
+
+
+def test_unlisted_user_is_told_to_ask_for_place_on_list(open_dialog, server):
+    server.write_license(F="permanent 1 USER_BASED")
+    server.options_file.write_text("INCLUDE F USER somebody-else\n")
+    page = wait_for_page(open_dialog(servers=server.start().servername), PageKind.REFUSED)
+    assert "Ask your administrator for a place on the list" in page.text
+
+
+def test_named_user_is_told_that_other_computer_has_seat(open_dialog, server):
+    server.write_license(F="permanent 2 USER_BASED")
+    server.options_file.write_text(f'INCLUDE F USER "{getpass.getuser()}"\n')
+    server.start().checkout(user=getpass.getuser())
+    page = wait_for_page(open_dialog(servers=server.servername), PageKind.QUEUED, "number 1 of 1")
+    assert "in use on another computer" in page.text
 
 
 def test_expired_trial_is_replaced_only_by_valid_license_file(open_dialog, local_license, tmp_path):

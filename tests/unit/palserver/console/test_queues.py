@@ -2,6 +2,8 @@
 
 import pytest
 
+from palserver.model.requests import Checkout
+
 
 def apply_rules(server, text):
     server.options.write_text(text)
@@ -26,6 +28,16 @@ def test_overview_says_why_user_waits_while_seats_are_free(server, admin, make_b
     assert reason in public_text
     assert "options file" not in public_text
     assert private_detail in admin.get_text()
+
+
+def test_second_computer_of_named_user_is_not_blamed_on_max_rule(server, admin):
+    server.write_license("1.0 permanent 5 USER_BASED")
+    apply_rules(server, "INCLUDE F USER ann")
+    server.checkout("held")
+    holder = {"user": "ann", "host": "laptop"}
+    server.request(Checkout(id="a", feature="F", version="1.0", count=1, holder=holder, queue=True))
+    assert "seat is in use" in admin.get_text()
+    assert "MAX" not in admin.get_text()
 
 
 def test_wait_reason_follows_pool_and_leaves_it_unchanged(server, admin):
