@@ -39,6 +39,7 @@ PARTS: dict[str, Callable[[int], Sequence[TimingRow | ValueRow]]] = {
     "move": move.measure_migration,
     "inputs": inputs.measure_scaling,
     "rules": rules.measure_scaling,
+    "named": rules.measure_named_users,
     "matching": matching.measure_matching,
     "server": server.measure_durable_checkouts,
     "server-signed": campus.measure_signed_responses,

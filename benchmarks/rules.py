@@ -15,6 +15,7 @@ from tests.support.simulated.server import SimulatedServer
 LINES = 400
 HOLDERS = 100
 CHECKOUTS = 100
+NAMED_USERS = 5_000
 
 # Label: (options rules for each user, licensed seats per user). "#" is the user's number.
 CASES = {
@@ -55,6 +56,38 @@ def measure_scaling(rounds):
             label = f"shared seats of two versions, 10 times the holders: {name}"
             rows.append(ValueRow(label=label, value=round(ratio, 1), unit="x", target="1.5"))
     return rows
+
+
+def measure_named_users(rounds):
+    """Compare the CPU time of named users' checkouts with that of floating seats without rules."""
+    with redirect_stderr(io.StringIO()):
+        pairs = [_measure_kinds() for _ in range(min(rounds, 5))]
+    ratio = statistics.median(named / floating for floating, named in pairs)
+    label = f"checkout with {NAMED_USERS:,} named users, relative to a floating one"
+    return [ValueRow(label=label, value=round(ratio, 2), unit="x", target="1.5")]
+
+
+def _measure_kinds():
+    """Return the CPU time in which all users fill a floating pool, and a named one.
+
+    Each user is new to the server's caches. The two take turns, so that other load affects both.
+    """
+    users = [f"u{number:06}" for number in range(NAMED_USERS)]
+    terms = f"1.0 permanent {NAMED_USERS}"
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        SimulatedServer(Path(directory, "floating"), terms) as floating,
+        SimulatedServer(Path(directory, "named"), f"{terms} USER_BASED") as named,
+    ):
+        named.options.write_text("".join(f"INCLUDE F USER {user}\n" for user in users))
+        cpu_s = {floating.start(): 0.0, named.start(): 0.0}
+        for first in range(0, NAMED_USERS, CHECKOUTS):
+            for site in cpu_s:
+                started_at = time.process_time()
+                for user in users[first : first + CHECKOUTS]:
+                    assert site.checkout(user, user) == 201
+                cpu_s[site] += time.process_time() - started_at
+        return cpu_s[floating], cpu_s[named]
 
 
 def _measure_shared_seats(checkout_options, factor):
