@@ -78,7 +78,7 @@ def test_single_server_reads_and_continues_deletion_of_release(tmp_path):
     with ReleasedServerProcess(tmp_path, release_source(FIRST_RELEASE), *flags) as server:
         server.state_dir.mkdir(mode=0o700)
         for age_days, user in ((40, "olduser"), (20, "miduser"), (5, "ann")):
-            store_everywhere(server.state_dir, days_ago(age_days), user)
+            store_everywhere(server.state_dir, days_ago(age_days), user, is_old=True)
         skip_grace_period(server)
         wait_for_deletion(server.start(), 30)
         server.stop()
@@ -148,7 +148,7 @@ def test_upgraded_server_agrees_with_latest_release_on_keep_names(tmp_path):
         install_version(CURRENT_SOURCE, tertiary)
         for node in triad.nodes:
             node.state_dir.mkdir(mode=0o700)
-            store_day(node.state_dir, days_ago(40), "olduser")
+            store_day(node.state_dir, days_ago(40), "olduser", is_old=True)
             skip_grace_period(node)
             node.command.append("--keep-names=30")
         triad.start()

@@ -72,7 +72,7 @@ def test_history_tells_wait_for_seats_from_wait_caused_by_rule():
 def test_json_report_omits_causes_of_waits(capsys):
     assert palserver.cli.main(["report", "--json", "--state-dir", "rules/state"]) == 0
     report = json.loads(capsys.readouterr().out)
-    assert report.keys() == {"since", "until", "features", "users", "days", "missing"}
+    assert report.keys() == {"since", "until", "features", "users", "days", "missing", "levels"}
     assert {row["feature"]: row["queued"] for row in report["features"]} == {"F": 1, "G": 1}
 
 

@@ -9,7 +9,7 @@ from functools import partial, wraps
 
 from palserver import background
 
-PRIVATE_DATA_READERS = {"_decode_backup", "_search_features", "offset_duplicates"}
+PRIVATE_DATA_READERS = {"_decode_backup", "_search_features"}
 """Jobs and generators whose collections the event loop never modifies."""
 
 violations = []

@@ -7,6 +7,7 @@ from palserver.events.event import AuditEvent
 from palserver.events.file import EventDatabase
 from palserver.history.file import HistoryDatabase
 from palserver.history.usage_counter import ALL_USERS, UsageRow
+from tests.support.usage_rows import store_old_usage
 
 HISTORY_FILES = ("history.db", "hosts.db", "single-history.db", "single-hosts.db")
 
@@ -42,17 +43,20 @@ def make_day(day, *users, feature="F"):
     return [*rows, total]
 
 
-def store_day(state_dir, day, *users, name="history.db"):
-    """Add `make_day` to a history file."""
+def store_day(state_dir, day, *users, name="history.db", is_old=False):
+    """Add `make_day` to a history file. With ``is_old``, releases up to 0.19.0 can open it."""
+    if is_old:
+        store_old_usage(state_dir, *make_day(day, *users), name=name)
+        return
     with closing(HistoryDatabase(state_dir, name)) as database:
         database.add(make_day(day, *users), start_of_day_s(day))
 
 
-def store_everywhere(state_dir, day, user):
+def store_everywhere(state_dir, day, user, *, is_old=False):
     """Record a user in the events, each history file, the live log and a rotated one."""
     store_checkouts(state_dir, day, user)
     for name in HISTORY_FILES:
-        store_day(state_dir, day, user, name=name)
+        store_day(state_dir, day, user, name=name, is_old=is_old)
     for name in ("debug.log", "debug.log.1"):
         with open(state_dir / name, "a", encoding="utf-8") as file:
             file.write(log_section(day, user))

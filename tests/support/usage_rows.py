@@ -1,5 +1,6 @@
 """Factories for the rows and files of a server's usage history."""
 
+import sqlite3
 from contextlib import closing
 from datetime import UTC, datetime
 
@@ -17,3 +18,20 @@ def store_usage(state_dir, *rows, name=HISTORY_FILE):
     """Add rows to a history file, creating it if necessary."""
     with closing(HistoryDatabase(state_dir, name)) as database:
         database.add(rows, datetime(2030, 4, 1, tzinfo=UTC).timestamp())
+
+
+def store_old_usage(state_dir, *rows, name=HISTORY_FILE):
+    """Add rows to a history file as releases up to 0.19.0 did."""
+    with closing(sqlite3.connect(state_dir / name)) as db, db:
+        db.executescript("""
+            PRAGMA journal_mode = WAL;
+            CREATE TABLE IF NOT EXISTS days (
+                day TEXT, feature TEXT, user TEXT, peak INTEGER, licensed INTEGER, seat_s REAL,
+                checkouts INTEGER, denials INTEGER, no_seat INTEGER, queued INTEGER,
+                PRIMARY KEY (day, feature, user)
+            ) WITHOUT ROWID;
+            CREATE TABLE IF NOT EXISTS identity (id TEXT);
+            PRAGMA user_version = 1;
+        """)
+        old_rows = [row[:10] for row in rows]
+        db.executemany("INSERT INTO days VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", old_rows)

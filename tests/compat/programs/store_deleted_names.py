@@ -23,7 +23,8 @@ fixture_dir.mkdir(exist_ok=True)
 with tempfile.TemporaryDirectory() as temp_dir, versioned_triad(Path(temp_dir), source) as triad:
     for node in triad.nodes:
         node.state_dir.mkdir(mode=0o700)
-        store_day(node.state_dir, local_day(time.time()) - timedelta(days=40), "olduser")
+        old_day = local_day(time.time()) - timedelta(days=40)
+        store_day(node.state_dir, old_day, "olduser", is_old=True)
         flags = [*node.command[1 + len(SERVER_PROGRAM) :], "--keep-names=30"]
         node.command = [sys.executable, "-P", *shorten_retention_hour(0), *flags]
     triad.start()

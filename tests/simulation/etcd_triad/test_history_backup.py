@@ -164,7 +164,7 @@ def test_report_from_backup_matches_report_from_original_history(triad, monkeypa
     ]
     triad.tertiary.crash()
     with closing(sqlite3.connect(triad.tertiary.state_dir / "history.db")) as db, db:
-        db.executemany("INSERT INTO days VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", rows)
+        db.executemany("INSERT INTO days VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", rows)
     triad.tertiary.start()
     triad.advance(12)
     # Older days are past the retention limit.

@@ -11,7 +11,6 @@ FORMATS_AT_VERSION_1 = [
     "palserver.config.files.options_tracker.FORMAT_VERSION",
     "palserver.config.split_brain.server_history.FORMAT_VERSION",
     "palserver.events.file.SCHEMA_VERSION",
-    "palserver.history.file.SCHEMA_VERSION",
     "palserver.node.monitors.reread_warnings.FORMAT_VERSION",
     "palserver.state_dir.clock_file.FORMAT_VERSION",
     "palserver.state_dir.password.FORMAT_VERSION",
@@ -25,3 +24,8 @@ FORMATS_AT_VERSION_1 = [
 @pytest.mark.parametrize("constant", FORMATS_AT_VERSION_1)
 def test_stored_format_keeps_its_released_version(constant):
     assert resolve_name(constant) == 1
+
+
+def test_history_has_version_that_its_migration_produces():
+    """``history/test_upgrade.py`` tests the migration from version 1."""
+    assert resolve_name("palserver.history.file.SCHEMA_VERSION") == 2

@@ -8,6 +8,7 @@ import pytest
 
 from palserver.state_dir.admin_channel import ServerTimeoutError
 from palserver.triad.replication.local_copy import LOCAL_COPY_FILE
+from tests.support.usage_rows import make_usage, store_usage
 
 
 @pytest.fixture
@@ -27,6 +28,15 @@ def test_report_covers_only_date_range(run_cli, flags, has_usage):
     report = json.loads(run_cli("report", "--json", *flags.split()).out)
     assert bool(report["users"]) == has_usage
     assert "groups" not in report
+
+
+@pytest.mark.usefixtures("server")
+@pytest.mark.parametrize("flags", ["", "--json", "--csv -", "--html -"])
+def test_usage_of_older_release_is_explained_once_and_is_no_failure(run_cli, state_dir, flags):
+    store_usage(state_dir, make_usage(is_old=1))
+    result = run_cli("report", *flags.split())
+    assert (result.out + result.err).count("An older release") == 1
+    assert result.exit_code == 0
 
 
 def test_group_report_requests_same_day_and_hosts_from_peers(run_cli, server, send_command):

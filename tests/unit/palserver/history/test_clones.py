@@ -8,7 +8,7 @@ from palserver.history.clones import (
     read_origin,
     snapshot_standalone_history,
 )
-from palserver.history.file import HISTORY_FILE, HistoryDatabase, read_rows
+from palserver.history.file import HISTORY_FILE, HistoryDatabase, UsageHistory, read_rows
 from tests.support.systems import is_private
 from tests.support.usage_rows import make_usage, store_usage
 
@@ -59,14 +59,18 @@ def test_clones_share_origin_but_previous_triad_members_do_not(
     assert len(origins) == origin_count
 
 
+def offset_rows(snapshots):
+    return offset_duplicates([UsageHistory(rows=rows) for rows in snapshots]).rows
+
+
 def test_corrections_leave_highest_value_of_each_duplicated_counter():
     row = make_usage(peak=2, limit=5, hours=1, checkouts=1, queued=4)
     snapshots = [[row], [row._replace(checkouts=7)], [row, row._replace(feature="G")]]
-    assert list(offset_duplicates(snapshots)) == [make_usage(hours=-2, checkouts=-2, queued=-8)]
+    assert offset_rows(snapshots) == [make_usage(hours=-2, checkouts=-2, queued=-8)]
 
 
 def test_different_days_are_duplicates_only_in_user_rows():
     """A user's row covers the whole period, and has the date of their last use."""
     clone = [make_usage(hours=1), make_usage("ann", hours=1)]
     original = [make_usage(day=2, hours=2), make_usage("ann", day=2, hours=3)]
-    assert list(offset_duplicates([clone, original])) == [make_usage("ann", hours=-1)]
+    assert offset_rows([clone, original]) == [make_usage("ann", hours=-1)]

@@ -14,9 +14,10 @@ from palserver.history.file import (
     SCHEMA_VERSION,
     HistoryDatabase,
     read_first_day,
+    read_history,
     read_rows,
 )
-from palserver.history.usage_counter import ALL_USERS, UsageRow, local_day
+from palserver.history.usage_counter import ALL_USERS, LevelRow, UsageRow, local_day
 from tests.support.systems import is_private, needs_posix
 
 NOW_S = datetime(2030, 3, 1, 12, tzinfo=UTC).timestamp()
@@ -68,6 +69,14 @@ def test_user_row_sums_counters_and_keeps_highest_peak_across_days(database, tmp
     assert read_rows(tmp_path) == [make_row("2030-03-01", "ann", peak=5, counters=3)]
 
 
+def test_levels_are_summed_over_period_and_kept_apart_from_rows(database, tmp_path):
+    days = [f"2030-02-0{day}" for day in (1, 2, 2, 3, 4)]
+    database.add([make_row(days[1]), *(LevelRow(day, "F", 7, 1.5) for day in days)], NOW_S)
+    history = read_history(tmp_path, since="2030-02-02", until="2030-02-03")
+    assert history.rows == [make_row(days[1])]
+    assert history.levels == [LevelRow("2030-02-03", "F", 7, 4.5)]
+
+
 def test_write_spanning_days_reports_earliest_day_to_listener(database):
     """A triad backs up the history from that day on."""
     database.on_add = Mock()
@@ -105,12 +114,15 @@ def add_days(database, offsets, clock_offset_days=0):
     """Record the days at these offsets from today, and return the offset of the first one left."""
     today = local_day(NOW_S)
     rows = [make_row(str(today + timedelta(offset))) for offset in offsets]
+    rows += [LevelRow(row.day, "F", 1, 1.0) for row in rows]
     database.add(rows, NOW_S + timedelta(clock_offset_days).total_seconds())
     return (date.fromisoformat(read_first_day(database.path)) - today).days
 
 
 def test_write_deletes_only_days_past_retention(database):
     assert add_days(database, range(-450, 1)) == -RETENTION.days
+    (level,) = read_history(database.path.parent).levels
+    assert level.seconds == RETENTION.days + 1
 
 
 @pytest.mark.parametrize("days_ahead", [2, 45, 3650])

@@ -6,7 +6,8 @@ from datetime import date, timedelta
 
 import pytest
 
-from palserver.history.file import HistoryDatabase, read_rows
+from palserver.history.file import HistoryDatabase, read_history
+from palserver.history.usage_counter import LevelRow
 from palserver.retention.databases import anonymize_history
 from palserver.triad.history import backup as backup_module
 from palserver.triad.history.anonymizer import anonymize_backups
@@ -20,11 +21,13 @@ OLD_USERS = [f"olduser{number}" for number in range(5)]
 
 @pytest.fixture
 def history(tmp_path, monkeypatch):
-    """Five old users and a new one. The old day takes three parts."""
+    """Five old users and a new one. The old day takes four parts."""
     monkeypatch.setattr(backup_module, "ROWS_PER_PART", 2)
     with closing(HistoryDatabase(tmp_path)) as database:
         database.create()
         rows = [*make_day(OLD_DAY, *OLD_USERS), *make_day(FIRST_DAY, "newuser")]
+        rows = [row._replace(found_full=2) for row in rows]
+        rows.append(LevelRow(str(OLD_DAY), "F", 5, 3600.0))
         database.add(rows, start_of_day_s(FIRST_DAY))
         yield database
 
@@ -47,8 +50,10 @@ def has_old_name(process):
 
 def assert_backup_matches_anonymized_file(process, history):
     anonymize_history(history.path, FIRST_DAY)
-    rows = process.run(read_backup(process.etcd, history.path, history.id, "", ""))
-    assert sorted(rows) == sorted(read_rows(history.path.parent))
+    backed_up = process.run(read_backup(process.etcd, history.path, history.id, "", ""))
+    stored = read_history(history.path.parent)
+    assert sorted(backed_up.rows) == sorted(stored.rows)
+    assert backed_up.levels == stored.levels != []
     assert not has_old_name(process)
 
 

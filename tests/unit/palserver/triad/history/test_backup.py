@@ -5,8 +5,8 @@ from datetime import timedelta
 
 import pytest
 
-from palserver.history.file import HOSTS_FILE, HistoryDatabase, read_rows
-from palserver.history.usage_counter import ALL_USERS, UsageRow
+from palserver.history.file import HOSTS_FILE, HistoryDatabase, read_history
+from palserver.history.usage_counter import ALL_USERS, LevelRow, UsageRow
 from palserver.model.timing import HOUR_S
 from palserver.triad.etcd.client import EtcdError
 from palserver.triad.history import backup as backup_module
@@ -38,8 +38,10 @@ def backup(process, history):
 
 def add_usage(history, *days, users=(ALL_USERS,), scale=1):
     """Add rows whose fields all have different values."""
-    values = [scale * value for value in range(2, 9)]
-    history.add([UsageRow(day, "F", user, *values) for day in days for user in users], WALL_S)
+    values = [scale * value for value in range(2, 10)]
+    rows = [UsageRow(day, "F", user, *values) for day in days for user in users]
+    rows = [row if row.user else row._replace(wait_s=10 * scale, full_s=11 * scale) for row in rows]
+    history.add([*rows, *(LevelRow(day, "F", 2, 12 * scale) for day in days)], WALL_S)
 
 
 def stored_days(process):
@@ -48,9 +50,10 @@ def stored_days(process):
 
 
 def assert_backup_matches(process, history, since="", until=""):
-    rows = process.run(read_backup(process.etcd, history.path, history.id, since, until))
-    assert rows
-    assert sorted(rows) == sorted(read_rows(history.path.parent, since, until, history.path.name))
+    backed_up = process.run(read_backup(process.etcd, history.path, history.id, since, until))
+    stored = read_history(history.path.parent, since, until, history.path.name)
+    assert sorted(backed_up.rows) == sorted(stored.rows) != []
+    assert backed_up.levels == stored.levels
 
 
 def test_backup_of_any_period_matches_history(process, history, backup, monkeypatch):
@@ -62,6 +65,15 @@ def test_backup_of_any_period_matches_history(process, history, backup, monkeypa
     assert_backup_matches(process, history)
     assert_backup_matches(process, history, since=DAYS[2])
     assert_backup_matches(process, history, since=DAYS[1], until=DAYS[3])
+
+
+@pytest.mark.parametrize("field", ["found_full", "wait_s"])
+def test_day_on_which_only_demand_grew_is_backed_up_again(process, history, backup, field):
+    add_usage(history, DAYS[0])
+    process.run(backup.sync())
+    history.add([UsageRow(DAYS[0], "F", ALL_USERS, *[0] * 7, **{field: 1})], WALL_S)
+    process.run(backup.sync())
+    assert_backup_matches(process, history)
 
 
 def test_changed_days_replace_their_previous_versions(process, history, backup):
