@@ -4,8 +4,7 @@ Run ``PALCLIENT_REWRITE=1 make test-browser``. This tool uses pytest for its fix
 collected only when it is named on the command line.
 """
 
-import sqlite3
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -13,9 +12,11 @@ import pytest
 from fakeserver import Control, FakeTriad
 from palclient import Client, Lease
 from palclient.models import Holder
+from palserver.history.usage_counter import ALL_USERS, LevelRow, UsageRow
 from tests.support.processes.children import ROOT, WAIT_TIMEOUT_S, wait_until
 from tests.support.processes.console import set_password
 from tests.support.processes.servers import DAY_S
+from tests.support.usage_rows import store_usage
 from tests.system.browser.helpers import log_in, open_console, wait_for_text
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(420)]
@@ -47,12 +48,19 @@ def test_regenerate_console_screenshots(page, triad):
             feature=feature, holder={"user": user, "host": host, "app": "studio"}, **options
         )
     # Make up a month of history for the usage chart, with quiet weekends.
-    with closing(sqlite3.connect(master.state_dir / "history.db")) as db, db:
-        for days_ago in range(1, 30):
-            day = today - timedelta(days=days_ago)
-            peak = 2 if day.weekday() > 4 else min(25, 15 + days_ago * 7 % 13)
-            row = f"{day:%Y-%m-%d}", "SKETCH", "", peak, 25, peak * 20_000, peak, 0, peak == 25, 0
-            db.execute("INSERT INTO days VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", row)
+    rows = []
+    for days_ago in range(1, 30):
+        day = today - timedelta(days=days_ago)
+        peak = 2 if day.weekday() > 4 else min(25, 15 + days_ago * 7 % 13)
+        key = f"{day:%Y-%m-%d}", "SKETCH"
+        levels = [LevelRow(*key, level, 1_500.0) for level in range(1, peak + 1)]
+        seat_s = sum(row.level * row.seconds for row in levels)
+        row = UsageRow(*key, ALL_USERS, peak, 25, seat_s, peak, 0, 0, 0)
+        rows += [
+            *levels,
+            row._replace(no_seat=1, found_full=3, full_s=1_500) if peak == 25 else row,
+        ]
+    store_usage(master.state_dir, *rows)
     set_password(master)
     open_console(page, master, "/console/login")
     page.screenshot(path=ROOT / "build" / "pictures" / "login.png")

@@ -234,6 +234,13 @@ def test_usage_on_phone_opens_at_latest_days_and_hints_at_scrolling(page, server
     assert box["x"] < 0 < box["x"] + box["width"] <= 360
     assert page.get_by_text("Scroll the table").is_visible()
 
+    # The levels fit without scrolling, and a screen reader finds their figures in a table.
+    box = page.get_by_role("img", name="Hours by seats in use").bounding_box()
+    assert 0 < box["x"] < box["x"] + 280 < box["x"] + box["width"] <= 360
+    page.get_by_text("By level").click()
+    page.get_by_role("columnheader", name="Seats at least").wait_for()
+    assert fits_viewport_width(page)
+
 
 def test_reloaded_result_is_unchanged_and_frees_nothing_more(page, server):
     set_password(server)

@@ -1,5 +1,6 @@
 """The console's list of audit events, and its usage report."""
 
+import csv
 import re
 from datetime import date, timedelta
 from unittest.mock import AsyncMock
@@ -7,9 +8,11 @@ from unittest.mock import AsyncMock
 import pytest
 
 from palserver.console.reports import DEFAULT_PERIOD_DAYS
-from palserver.history.usage_counter import local_day
+from palserver.history.report import DEMAND_COLUMNS
+from palserver.history.usage_counter import ALL_USERS, LevelRow, local_day
 from palserver.model.requests import Checkout
 from tests.support.processes.console import hidden_fields
+from tests.support.usage_rows import make_usage, store_usage
 
 
 def list_charts(admin, **query):
@@ -67,6 +70,35 @@ def test_usage_page_charts_licensed_features_or_selected_one(server, admin):
 
     assert list_charts(admin) == list_charts(admin, feature="F") == ["F"]
     assert list_charts(admin, feature="TYPO") == []
+
+
+def test_usage_page_has_same_demand_and_levels_as_csv(server, admin):
+    server.checkout("held", user="ann", count=5)
+    server.checkout("waits", user="bob", queue=True)
+    server.advance(1)
+    day = str(local_day(server.wall_s()))
+    demand = make_usage(found_full=6, wait_s=900, full_s=1800)._replace(day=day)
+    store_usage(server.settings.state_dir, demand, LevelRow(day, "F", 3, 7200))
+
+    feature, *rows = csv.DictReader(admin.get("/console/usage.csv").body.splitlines())
+    assert [round(float(feature[name]), 2) for name in DEMAND_COLUMNS] == [7, 0.25, 0.5]
+    levels = [(row["seats_at_least"], round(float(row["hours"]))) for row in rows[-2:]]
+    assert levels == [("5", 0), ("3", 2)]
+
+    text = admin.get_text("/console/usage")
+    assert " 7 0.25 0.50 " in text
+    assert "Seats at least Hours 5 0.00 3 2.00" in text
+    assert "5 licensed" in text
+    assert re.search(r"who found it full User [A-Za-z ]+ bob [\d. ]+ 1 (?!ann)", f"{text} ")
+
+
+def test_usage_page_marks_figures_that_older_release_did_not_record(server, admin):
+    day = str(local_day(server.wall_s()))
+    rows = [make_usage(user, is_old=1)._replace(day=day) for user in (ALL_USERS, "ann")]
+    store_usage(server.settings.state_dir, *rows)
+    body = admin.get("/console/usage").body
+    assert body.count('aria-label="unknown">?') == 4
+    assert f"An older release recorded usage up to {day}" in body
 
 
 def test_groups_appear_once_defined_but_in_csv_only_on_request(server, admin):

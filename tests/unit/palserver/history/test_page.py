@@ -6,7 +6,16 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from palserver.history.page import HEIGHT, MAX_BAR_WIDTH, WIDTH, format_html, render_chart
+from palserver.history.page import (
+    HEIGHT,
+    LEVELS_HEIGHT,
+    LEVELS_WIDTH,
+    MAX_BAR_WIDTH,
+    WIDTH,
+    format_html,
+    render_chart,
+    render_levels_chart,
+)
 from palserver.history.report import NO_USAGE_MESSAGE, summarize
 from tests.support.usage_rows import make_usage
 
@@ -127,6 +136,7 @@ def test_month_long_chart_has_no_overlapping_bars_or_clipped_labels():
     "field, peak, style",
     [
         ("no_seat", 1, "short"),
+        ("found_full", 1, "short"),
         ("queued", 5, "short"),
         ("queued", 4, "peak"),
         ("denials", 5, "peak"),
@@ -142,3 +152,34 @@ def test_shortage_is_visible_on_day_without_usage():
     """All seats may be reserved, or taken by another component of the suite."""
     (height,) = read_bars(draw_chart(make_usage(peak=0, limit=5, no_seat=1)), "height")
     assert height > 0
+
+
+def draw_levels(hours_by_level, limit):
+    levels = [{"seats_at_least": seats, "hours": hours} for seats, hours in hours_by_level.items()]
+    return ET.fromstring("".join(render_levels_chart(levels, limit)))  # noqa: S314 - our own output
+
+
+def read_steps(figure):
+    """Return the right edge and the height of each step, as fractions of the plot area."""
+    steps = re.findall(r"H([\d.]+)V([\d.]+)", figure.find(".//path[@class='peak']").get("d"))
+    return [(float(x) / LEVELS_WIDTH, round(1 - float(y) / LEVELS_HEIGHT, 3)) for x, y in steps]
+
+
+@pytest.mark.parametrize("limit, axis_seats", [(10, 10), (5, 5), (2, 5)])
+def test_levels_and_limit_share_seat_axis(limit, axis_seats):
+    figure = draw_levels({5: 10, 2: 20, 1: 40}, limit)
+    expected = [(5 / axis_seats, 0.25), (2 / axis_seats, 0.5), (1 / axis_seats, 1)]
+    assert read_steps(figure) == expected
+    x, *_ = read_numbers(figure.find(".//path[@class='limit']").get("d"))
+    assert x / LEVELS_WIDTH == limit / axis_seats
+    assert f"{limit} licensed" in figure.itertext()
+    assert read_numbers(figure.findtext("figcaption").replace(". ", " ")) == [5, 10, limit]
+
+
+@pytest.mark.parametrize("hours_by_level", [{1: 0.0}, {30: 0.01, 1: 8760.0}])
+def test_brief_level_is_visible(hours_by_level):
+    assert read_steps(draw_levels(hours_by_level, 30))[0][1] > 0.01
+
+
+def test_levels_of_feature_that_is_no_longer_licensed_have_no_limit_line():
+    assert draw_levels({2: 1.0}, 0).find(".//path[@class='limit']") is None
