@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+import time
 import uuid
 from base64 import b64decode, b64encode
 from contextlib import contextmanager
@@ -127,6 +128,24 @@ def write_etcd_keys(triad, values):
         full_key = f"/palserver/{triad.vendor}/{key}"
         content = b64encode(value.encode(errors="surrogateescape")).decode()
         assert "header" in triad.etcd.call("kv/put", key=to_base64(full_key), value=content)
+
+
+def write_max_rule(triad):
+    """Give an unstarted triad the options that `create_shortages` needs."""
+    for node in triad.nodes:
+        (node.directory / f"{triad.vendor}.opt").write_text("MAX 1 F USER ann\n")
+
+
+def create_shortages(triad):
+    """Let one user wait behind MAX for F, and two find G full. Nothing is held afterward."""
+    held = [triad.checkout(user="ann"), triad.checkout(user="dee", feature="G")]
+    assert triad.checkout(user="eve", feature="G").problem == "seats-taken"
+    queued_ids = [new_checkout_id(), new_checkout_id()]
+    assert triad.checkout(queued_ids[0], user="ann", queue=True).status == 202
+    assert triad.checkout(queued_ids[1], user="fay", feature="G", queue=True).status == 202
+    time.sleep(0.5)  # The hours must not round to zero.
+    for checkout_id in [*queued_ids, *(response.body["id"] for response in held)]:
+        assert triad.checkin(checkout_id).status < 300
 
 
 def create_sample_records(server):
