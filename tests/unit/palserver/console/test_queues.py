@@ -40,6 +40,17 @@ def test_second_computer_of_named_user_is_not_blamed_on_max_rule(server, admin):
     assert "MAX" not in admin.get_text()
 
 
+def test_overview_names_max_rule_in_full_pool(server, admin):
+    apply_rules(server, "MAX 2 F USER ann")
+    server.checkout("two", user="ann", count=2)
+    server.checkout("three", user="bob", count=3)
+    server.checkout("third", user="ann", queue=True)
+    server.checkout("first", user="cy", queue=True)
+
+    assert "position 1 A MAX rule allows no more. Line 1 of the options" in admin.get_text()
+    assert admin.get().body.count("reason") == 1
+
+
 def test_wait_reason_follows_pool_and_leaves_it_unchanged(server, admin):
     server.checkout("one", user="ann")
     server.checkout("four", user="bob", count=4)
