@@ -162,6 +162,32 @@ def test_error_type_depends_on_which_nodes_responded() -> None:
     assert type(checkout_error(no_responses, master_responded=True)) is CheckoutTimeout
 
 
+@pytest.mark.parametrize(
+    "attempts, master_reported, first_words",
+    [
+        ("a:refused c:no-quorum c:timed_out", False, "No seats are granted, unless the other two"),
+        ("b:not-master b:refused c:no-quorum", True, "No seats are granted, unless the other two"),
+        ("a:refused b:no-quorum c:no-quorum", False, "No seats are granted, because"),
+        ("a:refused b:not-master c:no-quorum", True, "The master license server is running"),
+        ("a:refused b:electing c:electing", False, error_messages.NOT_GRANTING_MESSAGE),
+    ],
+)
+def test_queued_checkout_blames_master_only_if_one_is_still_reported(
+    attempts, master_reported, first_words
+) -> None:
+    probes = [
+        make_probe(host, outcome, answered=outcome not in {"refused", "timed_out"})
+        for host, outcome in (attempt.split(":") for attempt in attempts.split())
+    ]
+    responding = {probe.endpoint for probe in probes if probe.answered}
+    search = failed_search(
+        *probes, responding_nodes=len(responding), master_reported=master_reported
+    )
+    error = checkout_error(search, master_responded=True)
+    assert type(error) is CheckoutTimeout
+    assert error.message.startswith(first_words)
+
+
 def test_error_shows_longest_of_several_timeouts() -> None:
     """The last attempt is misleading, because the overall deadline cuts it short."""
     timeouts = [
