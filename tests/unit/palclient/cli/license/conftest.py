@@ -9,7 +9,7 @@ import pytest
 from palclient import cli, read_license_file
 from palclient.issuing import PublisherKey
 from palclient.licenses.file.signing import SignatureStatus, check_signature
-from tests.support.license_cli import TRIAD_LICENSE_OPTIONS, run_license
+from tests.support.license_cli import FIRST_ORDER, TRIAD_LICENSE_OPTIONS, OrderDesk, run_license
 
 
 @pytest.fixture
@@ -61,3 +61,12 @@ def sign_template(license_command):
         return messages
 
     return sign_template
+
+
+@pytest.fixture
+def desk(working_directory, capsys):
+    """A publisher who has issued the first order, and whose output has been read."""
+    desk = OrderDesk(working_directory)
+    desk.issue(FIRST_ORDER, like=None)
+    capsys.readouterr()
+    return desk
