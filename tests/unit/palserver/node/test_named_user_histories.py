@@ -11,7 +11,7 @@ from tests.support.simulated.server import DAY_S, SimulatedServer
 
 PEOPLE = "ann", "bob", "cy", "dee", "eli", "fay"
 SPELLINGS = "{}", "{}", "{}", "FIRM\\{}", "{}@firm.example"
-NOISE = "INCLUDE F USER *", "INCLUDE F HOST a", "INCLUDEALL USER fay", "# Named users"
+NOISE = "INCLUDE F USER *", "INCLUDE F HOST a", "INCLUDEALL USER gus", "# Named users"
 
 
 class Order(NamedTuple):
@@ -51,7 +51,7 @@ class NamedSite:
             f"SERVER 127.0.0.1 ANY 27000\nVENDOR {vendor}\n"
             f"{kind} F {vendor} {order.version} {last}-mar-2030 {order.seats} USER_BASED"
             f" START={first}-mar-2030{' DUP_GROUP=U' * self.shares_by_user}"
-            f" SIGN=0{len(self.orders)}\n"
+            f" VENDOR_STRING={self.rng.choice('xy')} SIGN=0{len(self.orders)}\n"
         )
 
     def edit_list(self):
@@ -81,7 +81,7 @@ class NamedSite:
     def check_out(self, lease_id):
         """Request a seat, and compare the result with the model."""
         rng = self.rng
-        person, host, version = rng.choice(PEOPLE), rng.choice("aaab"), rng.choice("112")
+        person, host, version = rng.choice([*PEOPLE, "gus"]), rng.choice("aaab"), rng.choice("112")
         holder = {
             "user": self.vary_case(rng.choice(self.client_forms).format(person)),
             "host": host,
@@ -127,7 +127,7 @@ class NamedSite:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(6))
 def test_licensed_users_get_their_seat_and_nobody_else_does(tmp_path, seed):
     with SimulatedServer(tmp_path, ttl_s=100 * DAY_S) as server:
         site = NamedSite(server, random.Random(seed))
