@@ -21,6 +21,9 @@ class LeaseHooks(Protocol):
     def prepare_claim(self, record: LeaseRecord, now: float) -> Flow[tuple[bool, float]]:
         """Return whether to send the lease's claim now, and the current time."""
 
+    def on_feature_unlicensed(self, record: LeaseRecord) -> None:
+        """React to servers that have no license for the lease's feature. Must not block."""
+
     def on_borrow_expiring(self, record: LeaseRecord) -> None:
         """Unschedule the claim, and start replacing the lease's borrowed seat."""
 

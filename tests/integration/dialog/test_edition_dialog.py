@@ -10,6 +10,7 @@ from tests.support.fixtures.dialogs import (
     start_signed_server,
     wait_for_lease,
     wait_for_page,
+    write_signed_license,
     write_site_servername,
 )
 from tests.support.simulated.subscriber_window import (
@@ -176,6 +177,23 @@ def test_server_with_other_edition_is_saved_during_trial(server, open_dialog, lo
     dialog.press(ButtonAction.CONNECT, server.servername)
     wait_for_page(dialog, PageKind.LEASE, "The server was saved. Restart Sketch to use it.")
     assert str(find_servername().servername) == server.servername
+
+
+@pytest.mark.real
+@pytest.mark.long(each_python=True)
+def test_window_asks_for_restart_after_server_is_upgraded(server, open_dialog, local_license):
+    start_signed_server(server, local_license, Feature("STD", seats=1))
+    lease = checkout(
+        EDITIONS, servers=server.servername, publisher_keys=[local_license.key.public], ttl=3
+    )
+    write_signed_license(server, local_license, Feature("PRO", seats=1))
+    assert server.run_command("reread", "--force").returncode == 0
+    dialog = open_dialog(lease, Product("Sketch"))
+    page = wait_for_page(
+        dialog, PageKind.LEASE, "Close this window, save your work, and then restart"
+    )
+    assert "network" not in str(page)
+    assert ButtonAction.RETRY not in page.buttons
 
 
 @pytest.mark.real
