@@ -63,21 +63,26 @@ class Model:
         self.loan = None
         self.loan_user = None
         self.counts = Counter()
+        self.full_days = set()
         self.shortages = {}  # When each user last met one, and whether they got nothing.
 
     def count(self, column, feature, job):
+        """Add one to a column of the report."""
         self.counts[column, feature, job.user, day_of(self.now)] += 1
 
     def find_obstacle(self, job, feature):
+        """Return "max" or "full" if a job cannot have a feature now."""
         holders = [other for other in self.holders if other.feature == feature]
         if feature == "PRO" and job.user == CAPPED and any(o.user == CAPPED for o in holders):
             return "max"
         return "full" if count_seats([*holders, job], feature) > SEATS[feature] else ""
 
     def list_full(self, job):
+        """Return the job's editions that have too few seats for it."""
         return [feature for feature in job.editions if self.find_obstacle(job, feature) == "full"]
 
     def meet_shortage(self, job, feature, *, is_unserved=False):
+        """Count a user and host, unless they were counted today without an hour's pause."""
         key = feature, job.user, job.host, day_of(self.now)
         last_at, was_unserved = self.shortages.get(key, (-inf, False))
         if self.now - last_at >= HOUR_S:
@@ -102,6 +107,7 @@ class Model:
         return False
 
     def start(self, job, *, is_denied_first=False):
+        """Give a job a seat or the borrowed seat, or else queue or deny it."""
         if self.try_editions(job):
             return
         if job.user == TRAVELER and "PRO" in job.editions and self.loan and not self.loan_user:
@@ -118,10 +124,12 @@ class Model:
             self.give_up(job)
 
     def give_up(self, job):
+        """Count a job that gets nothing under its last full edition."""
         for feature in self.list_full(job)[-1:]:
             self.meet_shortage(job, feature, is_unserved=True)
 
     def end(self, job):
+        """Free a job's seat, and serve the waiters in arrival order."""
         job.ended_at = self.now
         if job is self.loan_user:
             self.loan_user = None
@@ -136,6 +144,13 @@ class Model:
             for job in self.waiters
             for feature in self.list_full(job)
         }
+
+    def record_full_days(self, now):
+        """Record which features are full on the day of ``now``."""
+        for feature, seats in SEATS.items():
+            holders = [job for job in self.holders if job.feature == feature]
+            if count_seats(holders, feature) == seats:
+                self.full_days.add((feature, day_of(now)))
 
     def pass_step(self):
         """Return the seconds that are waited for each feature until the next step."""
@@ -174,6 +189,7 @@ class Site:
         replace_license(scenario, self.server, pro, Feature("STD", seats=2, dup_group="UH"))
 
     def launch(self, user, host, editions):
+        """Create a job's process and client."""
         job = Job(user, host, editions)
         self.jobs.append(job)
         computer = SimulatedComputer(host, self.scenario.directory / host)
@@ -199,6 +215,7 @@ class Site:
         self.simulation.add_task(job.process, flow, session.transport, finish)
 
     def start_job(self):
+        """Start the application at a random desk."""
         job = self.launch(*self.rng.choice(DESKS), self.rng.choice(EDITION_LISTS))
         wait_s = self.rng.choice([0, 0, 30, 90])
         job.gives_up_at = wait_s and self.model.now + wait_s
@@ -212,6 +229,7 @@ class Site:
             self.check_out(job, wait_s)
 
     def end_job(self):
+        """End a random job that has a seat."""
         if running := [job for job in self.jobs if job.lease and job.ended_at == inf]:
             job = self.rng.choice(running)
             self.simulation.current_process = job.process
@@ -219,6 +237,7 @@ class Site:
             self.model.end(job)
 
     def borrow_or_return(self):
+        """Let the traveler borrow a seat, or return it if no job uses it."""
         model = self.model
         if model.loan and not model.loan_user:
             self.simulation.current_process = model.loan.process
@@ -238,6 +257,7 @@ class Site:
             self.jobs.remove(job)
 
     def restart_server(self):
+        """Restart the server, which keeps its seats and queues."""
         self.simulation.sync_server_clocks()
         self.server.stop()
         self.server.start()
@@ -253,8 +273,10 @@ class Site:
         for _ in range(periods):
             self.simulation.suspend_clients(1500)
             self.simulation.advance(0.1)  # Renew the leases.
+            self.model.record_full_days(self.simulation.wall_s)
 
     def step(self, action):
+        """Perform an action, let the waiters poll, and check who got which edition."""
         model = self.model
         wall_s = self.simulation.wall_s
         if not model.waiters and day_of(wall_s + 1500) != day_of(wall_s):
@@ -262,6 +284,7 @@ class Site:
         model.now = self.simulation.wall_s
         charged = {job: model.list_full(job)[-1:] for job in model.waiters}
         action()
+        model.record_full_days(self.simulation.wall_s)
         # The server sees a new cause of a wait at the next poll.
         changed = [job for job in model.waiters if job in charged]
         self.wait_error_s += POLL_S * sum(charged[j] != model.list_full(j)[-1:] for j in changed)
@@ -275,6 +298,7 @@ class Site:
             assert (job.lease.feature if job.lease else "") == job.feature
 
     def read_report(self):
+        """Return the report for the whole period."""
         self.simulation.sync_server_clocks()
         peers = self.server.run(self.server.admin.history())
         return build_report(self.server.settings.state_dir, peers, "", "")
@@ -323,7 +347,7 @@ def test_report_matches_model(scenario, seed):
     for index, rows in enumerate((report.features, report.users, report.days), 1):
         assert_counts(rows, model, index)
     now = site.simulation.wall_s
-    for feature in SEATS:
+    for feature, seats in SEATS.items():
         (row,) = [row for row in report.features if row["feature"] == feature]
         levels = measure_levels(model.history, feature, now)
         reported = {
@@ -332,8 +356,9 @@ def test_report_matches_model(scenario, seed):
             if level["feature"] == feature
         }
         assert reported == pytest.approx(dict(levels), abs=1)
-        assert (row["limit"], row["peak"]) == (SEATS[feature], max(levels))
+        assert (row["limit"], row["peak"]) == (seats, max(levels))
+        assert row["days_at_limit"] == sum(name == feature for name, _ in model.full_days)
         assert row["hours"] * HOUR_S == pytest.approx(levels.total(), abs=1)
-        assert row["hours_at_limit"] * HOUR_S == pytest.approx(levels[SEATS[feature]], abs=1)
+        assert row["hours_at_limit"] * HOUR_S == pytest.approx(levels[seats], abs=1)
         waited_s = site.waited_s[feature]
         assert row["wait_hours"] * HOUR_S == pytest.approx(waited_s, abs=site.wait_error_s + 1)
