@@ -188,6 +188,15 @@ def test_queued_checkout_blames_master_only_if_one_is_still_reported(
     assert error.message.startswith(first_words)
 
 
+@pytest.mark.parametrize("server_count", [1, 3])
+def test_queued_checkout_mentions_other_servers_only_in_triad(server_count) -> None:
+    probe = make_probe("c", "no-quorum", "etcd has no quorum.", answered=True)
+    search = failed_search(probe, responding_nodes=1)._replace(server_count=server_count)
+    error = checkout_error(search, master_responded=True)
+    assert ("the other two servers" in error.message) is (server_count == 3)
+    assert error.advice == error_messages.FIX_CAUSE_ADVICE
+
+
 def test_error_shows_longest_of_several_timeouts() -> None:
     """The last attempt is misleading, because the overall deadline cuts it short."""
     timeouts = [
