@@ -11,9 +11,9 @@ from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.server_lines import ServerLine
 from palclient.licenses.file.signing import SigningKey, new_key
-from palclient.licenses.options.enforcement import check_options_enforced
+from palclient.licenses.options.checks import check_options
+from palclient.licenses.options.findings import list_diagnostics
 from palclient.licenses.options.reader import OptionsFile
-from palclient.licenses.options.void_rules import check_options
 from palclient.text.lexical import normalize_host
 from palserver.licensing.checks.license_check import BAD_FILE, LicenseRejection
 
@@ -120,7 +120,6 @@ def list_unenforced_settings(
             f"{name}, {problem}" for problem in enforcement.check_license_enforced(license_file)
         ]
     if options is not None:
-        problems = check_options_enforced(options, license_file)
-        problems += check_options(options, license_file) if license_file else ()
+        problems = list_diagnostics(check_options(options, license_file))
         warnings += [f"{options.path or 'options file'}, {problem}" for problem in problems]
     return warnings

@@ -111,9 +111,10 @@ class NodeLifecycleManager:
         """Summarize the options file in the journal entry ``name``, including ignored lines."""
         options = self._config.options
         if options is not None:
-            from palclient.licenses.options.enforcement import check_options_enforced
+            from palclient.licenses.options.checks import check_options
+            from palclient.licenses.options.findings import list_diagnostics
 
-            problems = options.problems + check_options_enforced(options, self._license.file)
+            problems = list_diagnostics(check_options(options, self._license.file))
             facts = {
                 "file": options.path,
                 "rules": len(options.rules),

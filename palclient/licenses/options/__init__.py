@@ -9,8 +9,8 @@ Module map:
     networks      parse and index networks and address ranges
     selection     find the features and license lines that a rule applies to
     named_users   read the lists of named users
-    lint          warn about names that can never match
-    joined_lines  warn about options hidden by missing line breaks
-    enforcement   warn about rules with an unexpected effect
-    void_rules    find the rules that have no effect under a license
+    lint          explain why a name can never match
+    joined_lines  detect options hidden by missing line breaks
+    findings      the type for anything that is wrong with a file
+    checks        list all findings for a file and its license
 """

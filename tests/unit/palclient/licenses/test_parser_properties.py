@@ -18,8 +18,8 @@ from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.reader import read_license_file
 from palclient.licenses.file.server_lines import ServerLine
 from palclient.licenses.file.signing import build_signed_payload, parse_sign_value
+from palclient.licenses.options.checks import check_options
 from palclient.licenses.options.reader import OptionsFile, read_options_file
-from palclient.licenses.options.void_rules import check_options
 from palclient.models import Endpoint, ServerName
 from palclient.text.diagnostics import Diagnostic
 

@@ -9,12 +9,12 @@ import pytest
 
 from palclient.errors import LicenseFileError
 from palclient.licenses.file.reader import read_license_file
+from palclient.licenses.options.checks import check_options
 from palclient.licenses.options.reader import (
     OptionRule,
     OptionsFile,
     read_options_file,
 )
-from palclient.licenses.options.void_rules import check_options
 from palclient.text.diagnostics import format_diagnostic
 from tests.support.doc_pages import assert_documented_output, read_doc_examples
 
@@ -373,7 +373,7 @@ def test_check_options_reports_unlicensed_features_and_seats(
 ) -> None:
     assert LICENSE.problems == ()
     assert [
-        f"{problem.line}: {problem.message}"
+        f"{problem.at.line}: {problem.message}"
         for problem in check_options(parse_options(text), LICENSE)
     ] == expected
 
@@ -386,7 +386,7 @@ def test_superseded_and_expired_seats_cannot_be_reserved() -> None:
         b"INCREMENT f v 1.0 1-jan-2026 4 ISSUED=1-jan-2025 SIGN=1\n"
     )
     options = parse_options("RESERVE 3 f USER a\n")
-    assert check_options(options, license_file, date(2026, 1, 1)) == ()
+    assert check_options(options, license_file, date(2026, 1, 1)) == []
     (problem,) = check_options(options, license_file, date(2026, 1, 2))
     assert problem.message == "3 seats of f are reserved, but only 2 exist."
 

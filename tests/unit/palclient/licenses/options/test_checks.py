@@ -3,7 +3,7 @@
 import pytest
 
 from palclient import read_license_file, read_options_file
-from palclient.licenses.options.void_rules import check_options, find_void_rules
+from palclient.licenses.options.checks import check_options
 
 LICENSE = read_license_file(
     b"SERVER h ANY 27000\nVENDOR v\n"
@@ -12,8 +12,9 @@ LICENSE = read_license_file(
 )
 
 
-def find(text, **arguments):
-    return find_void_rules(read_options_file(text.encode()), LICENSE, **arguments)
+def find(text, *, lists_harmless=False):
+    findings = check_options(read_options_file(text.encode()), LICENSE)
+    return [it for it in findings if it.is_void and (lists_harmless or not it.is_harmless)]
 
 
 @pytest.mark.parametrize(
@@ -39,7 +40,7 @@ def test_void_rule_is_listed_with_cause_and_stable_identity(text, expected):
     assert expected in f"{void_rule.message} {void_rule.advice}"
     (moved,) = find("NOLOG IN\n" + text.replace(" ", "  "))
     assert moved.identity == void_rule.identity
-    assert moved.line == void_rule.line + 1
+    assert moved.at.line == void_rule.at.line + 1
 
 
 @pytest.mark.parametrize(
@@ -48,12 +49,18 @@ def test_void_rule_is_listed_with_cause_and_stable_identity(text, expected):
         "INCLUDE sketch USER ann,bob",
         "INCLUDE SKETCH:EXPDATE=31-DEC-2030 HOST 10.0.0.0/8",
         "MAX 1 SKETCH:ISSUER=Acme USER ALL_USERS",
-        "MAX 1 SKETCH:VERSION=2 USER 'ann'",
+        "MAX 1 SKETCH USER 'ann'",
     ],
 )
 def test_effective_rule_is_neither_listed_nor_reported(text):
     assert find(text) == []
-    assert check_options(read_options_file(text.encode()), LICENSE) == ()
+    assert check_options(read_options_file(text.encode()), LICENSE) == []
+
+
+def test_rule_that_applies_to_other_versions_too_is_reported_but_not_void():
+    (finding,) = check_options(read_options_file(b"MAX 1 SKETCH:VERSION=2 USER ann"), LICENSE)
+    assert finding.message == "The qualifier VERSION= is not enforced."
+    assert not finding.is_void
 
 
 @pytest.mark.parametrize("feature", ["SKETCH2", "SKETCH:VERSION=3.0"])
@@ -65,8 +72,8 @@ def test_void_rule_is_harmless_if_its_twin_covers_all_seats(feature, twin, is_li
     assert bool(find(f"INCLUDE {feature} USER ann\nINCLUDE {twin}")) is is_listed
 
 
-def test_rule_for_feature_of_other_server_is_listed_only_on_request():
+def test_rule_for_feature_of_other_server_is_harmless():
     text = "INCLUDE MODELER USER ann\nMAX 1 MODELER:VERSION=9 PROJECT x"
     assert find(text) == []
-    first, second = find(text, lists_unrelated=True)
+    first, second = find(text, lists_harmless=True)
     assert first.identity != second.identity
