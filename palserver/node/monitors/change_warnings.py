@@ -59,16 +59,11 @@ class ConfigChangeMonitor:
     def _publish_alerts(self, config: ConfigSummary) -> None:
         """Publish warnings about harmful differences between ``config`` and earlier versions."""
         node = self._node
-        alerts = self._history.alerts(
-            self._config_before_startup, config, node.settings, node.license_time_s()
+        # Do not suggest a forced reload if it would also lift the split-brain protection.
+        advice = "" if node.suspension_reason else DISMISS_ADVICE
+        node.alerts_by_source["change"] = self._history.alerts(
+            self._config_before_startup, config, node.settings, node.license_time_s(), advice=advice
         )
-        if node.suspension_reason:
-            # Do not suggest a forced reload: it would also lift the split-brain protection.
-            alerts = [
-                replace(alert, text=alert.text.removesuffix(f" {DISMISS_ADVICE}"))
-                for alert in alerts
-            ]
-        node.alerts_by_source["change"] = alerts
 
     def on_reread(self, previous: ConfigSummary, config: ConfigSummary, *, force: bool) -> None:
         """Remember the ``previous`` configuration after a reload, to warn about what changed.
