@@ -100,3 +100,22 @@ def test_documented_backup_restores_borrowed_seat(server):
         path.unlink()
     shutil.copy(server.license_file.with_name("backups") / "palserver/seats.db", server.state_dir)
     assert server.start().pool()["in_use"] == 1
+
+
+def test_documented_list_admits_named_users_and_keeps_leavers_seat(server):
+    code_blocks = blocks(ROOT / "docs/howto/server-maintenance.md")
+    rules = next(block.text for block in code_blocks if "CAD_NAMED" in block.text)
+    server.write_license(CAD_NAMED="permanent 3 USER_BASED")
+    assert server.start().checkout(feature="CAD_NAMED").problem == "not-included"
+    server.options_file.write_text(rules)
+    assert server.run_command("reread").returncode == 0
+    for user in ("ann", "bob", "chen"):
+        assert server.checkout(feature="CAD_NAMED", user=user).status == 201
+
+    server.options_file.write_text(rules.replace("bob", "dee"))
+    reread = server.run_command("reread")
+    assert reread.returncode == 0
+    assert "bob" in reread.stdout + reread.stderr
+    assert server.checkout(feature="CAD_NAMED", user="dee").problem == "seats-taken"
+    assert server.run_command("remove", "CAD_NAMED", "bob").returncode == 0
+    assert server.checkout(feature="CAD_NAMED", user="dee").status == 201
