@@ -516,3 +516,22 @@ def test_broken_link_is_reported_even_if_status_omits_member_names():
     isolated_nodes = [replace(node_with_peers(role), triad=()) for role in (PRIMARY, SECONDARY)]
     [finding] = compare_links(isolated_nodes)
     assert finding.mismatch is MismatchKind.CUT_LINK
+
+
+@pytest.mark.parametrize("part, exact_part", [("licenses", "entitlements"), ("options", "rules")])
+@pytest.mark.parametrize(
+    "digests, exact_digests, positions",
+    [("111", "112", [2]), ("112", "111", []), ("111", "11-", []), ("112", "11-", [2])],
+)
+def test_exact_digests_count_only_if_all_servers_send_them(
+    part, exact_part, digests, exact_digests, positions
+):
+    nodes = [
+        NodeStatus(
+            endpoint=Endpoint(host=host),
+            state="standby",
+            configuration=((part, digest), (exact_part, exact))[: 1 if exact == "-" else 2],
+        )
+        for host, digest, exact in zip("abc", digests, exact_digests, strict=True)
+    ]
+    assert [finding.position for finding in compare_configuration(nodes)] == positions
