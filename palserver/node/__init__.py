@@ -15,6 +15,7 @@ uninterrupted period as master. `palserver.triad` explains why no seat is ever g
     license_switch.py     select another day's license lines off the event loop
     automatic_renewal.py  apply a renewal on disk when a feature has no valid line
     admin_commands.py     admin commands, such as reread and remove
+    reread_errors.py      a reread that needs ``--force``, or that only some servers applied
     admission.py          the rate limits of relayed requests
     audit.py              record those commands in the event log
     adaptive_ttl.py       extend the TTL when there are many TLS clients

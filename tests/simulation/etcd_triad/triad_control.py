@@ -1,9 +1,12 @@
 """Advance a simulated triad step by step, and read its status."""
 
+import asyncio
 from contextlib import contextmanager, nullcontext
 from unittest.mock import patch
 
+from palserver.model.requests import Checkout, ClientCall
 from palserver.triad.election import readiness
+from tests.simulation.engine.history import FEATURE
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS, URLS
 from tests.simulation.etcd_triad.history import create_history
 from tests.simulation.etcd_triad.profiles import PROFILES
@@ -39,6 +42,36 @@ def get_warnings(server):
 
 def advance(history, seconds):
     history.world.advance(seconds)
+
+
+def execute(server, command, **arguments):
+    """Run an admin command, and return its result or raise its error."""
+    return run_on_server(server, server.admin.execute(command, arguments))
+
+
+def run_on_server(server, coroutine):
+    tasks = []
+    server.loop.run_callback(lambda: tasks.append(asyncio.create_task(coroutine)))
+    run_until(server.world, tasks[0].done)
+    return tasks[0].result()
+
+
+def stop(server):
+    server.stop()
+    run_until(server.world, lambda: server.node is None)
+
+
+def check_out(master, user="ann"):
+    holder = {"user": user, "host": "pc"}
+    request = Checkout(id=user, feature=FEATURE, version="1.0", count=1, holder=holder)
+    in_use = master.node.seats_in_use(FEATURE)
+    master.loop.run_callback(master.node.handle_call, ClientCall(request=request))
+    master.world.advance(0.2)
+    assert master.node.seats_in_use(FEATURE) == in_use + 1
+
+
+def write_options(server, text):
+    server.state_dir.with_name("acme.opt").write_text(text)
 
 
 @contextmanager
