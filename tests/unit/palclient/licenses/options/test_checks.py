@@ -33,6 +33,14 @@ def find(text, *, lists_harmless=False):
         ("GROUP staff ann\nINCLUDE SKETCH USER staff", "not as the GROUP"),
         ("GROUP staff ann\nGROUP everyone staff", "cannot be nested"),
         ("EXCLUDE SKETCH HOST lab[1-9]", "never matches"),
+        ("EXCLUDE SKETCH USER ALL_USERS", "literal USER name"),
+        ("MAX 1 SKETCH USER all_users", "literal USER name"),
+        ("EXCLUDEALL HOST pc1,All_Hosts", "literal HOST name"),
+        ("GROUP everyone ALL_USERS", "literal USER name"),
+        ("MAX 1 SKETCH GROUP ALL_GROUPS", "limits nobody"),
+        ("INCLUDE SKETCH USER ???", "wrong code page"),
+        ("GROUP staff ann FIRM\\??.???", "wrong code page"),
+        ("EXCLUDE SKETCH USER j\ufffdrg", "wrong code page"),
     ],
 )
 def test_void_rule_is_listed_with_cause_and_stable_identity(text, expected):
@@ -50,11 +58,32 @@ def test_void_rule_is_listed_with_cause_and_stable_identity(text, expected):
         "INCLUDE SKETCH:EXPDATE=31-DEC-2030 HOST 10.0.0.0/8",
         "MAX 1 SKETCH:ISSUER=Acme USER ALL_USERS",
         "MAX 1 SKETCH USER 'ann'",
+        "INCLUDE SKETCH HOST lab-??,??.?.?.?",
+        "INCLUDE SKETCH INTERNET ???.???.???.???",
+        "EXCLUDE SKETCH USER ???*",
     ],
 )
 def test_effective_rule_is_neither_listed_nor_reported(text):
     assert find(text) == []
     assert check_options(read_options_file(text.encode()), LICENSE) == []
+
+
+@pytest.mark.parametrize(
+    "target, client, is_meant",
+    [
+        ("USER ???", {"user": "eve"}, False),
+        ("USER ???", {"user": "FIRM\\eve"}, False),
+        ("USER ???", {"user": "山田花"}, True),
+        ("USER ??.?@firm.example", {"user": "jo.b@firm.example"}, False),
+        ("HOST ???", {"host": "pc1.firm.example"}, False),
+        ("HOST lab-??", {"host": "lab-07"}, True),
+        ("HOST ??.?.?.?", {"address": "10.0.0.7"}, True),
+        ("INTERNET ??.?.?.?", {"address": "10.0.0.7"}, True),
+    ],
+)
+def test_name_that_lost_its_letters_matches_no_ascii_name(target, client, is_meant):
+    options = read_options_file(f"INCLUDE SKETCH {target}".encode())
+    assert options.is_meant(options.rules[0], **{"user": "u", "host": "h"} | client) is is_meant
 
 
 def test_rule_that_applies_to_other_versions_too_is_reported_but_not_void():
