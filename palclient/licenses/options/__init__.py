@@ -10,6 +10,7 @@ Module map:
     selection     find the features and license lines that a rule applies to
     named_users   read the lists of named users
     lint          explain why a name can never match
+    user_domains  find users who are named both with and without a domain
     joined_lines  detect options hidden by missing line breaks
     findings      the type for anything that is wrong with a file
     checks        list all findings for a file and its license
