@@ -12,6 +12,7 @@ Module map:
     lint          explain why a name can never match
     user_domains  find users who are named both with and without a domain
     joined_lines  detect options hidden by missing line breaks
+    coverage      find the license lines that a rule with a qualifier leaves open
     findings      the type for anything that is wrong with a file
     checks        list all findings for a file and its license
 """
