@@ -446,3 +446,41 @@ def test_invalid_include_line_is_dropped(line: str) -> None:
     options = parse_options(f"EXCLUDE f USER bob\n{line}\n")
     assert len(options.errors) == 1
     assert [rule.keyword for rule in options.rules] == ["EXCLUDE"]
+
+
+CLEAN_TEXT = 'GROUP staff ann bob\n# Second file\nMAX 1 f GROUP staff\nEXCLUDE f USER "Li\xa0Bo"\n'
+
+
+@pytest.mark.parametrize(
+    "old, new, encoding",
+    [
+        (" ", "\xa0", "utf-8"),
+        (" ", "\xa0", "cp1252"),
+        (" ", "\u202f", "utf-16"),
+        ("ann ", "ann\xa0", "utf-8"),
+        ("# Second", "\ufeff# Second", "utf-8"),
+        ("MAX", "\ufeffMAX", "utf-8-sig"),
+        ("MAX", "\ufeffMAX", "utf-16"),
+        ("1 f GROUP ", "1 f GROUP\xa0", "cp1252"),
+    ],
+)
+def test_pasted_spaces_and_inner_bom_are_read_as_in_clean_file(old, new, encoding):
+    clean = read_options_file(CLEAN_TEXT.encode())
+    options = read_options_file(CLEAN_TEXT.replace(old, new).encode(encoding))
+    assert (options.groups, options.rules, options.errors) == (clean.groups, clean.rules, ())
+    assert any("treated as ordinary spaces" in problem.message for problem in options.problems)
+
+
+@pytest.mark.parametrize(
+    "text, encoding",
+    [
+        ("GROUP staff Tomás", "cp850"),
+        ("GROUP staff ann \\\n Tomás", "cp850"),
+        ("EXCLUDE\tf\tUSER\tNicolá", "cp850"),
+        ("GROUP staff あおい", "shift_jis"),
+        ("GROUP\xa0staff jörg", "cp1252"),
+    ],
+)
+def test_byte_that_may_be_letter_does_not_split_name(text, encoding):
+    (error, *_) = read_options_file(text.encode(encoding)).errors
+    assert "Save the file as UTF-8" in error.advice
