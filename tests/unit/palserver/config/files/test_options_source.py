@@ -9,6 +9,7 @@ from palclient import ConfigError
 from palserver.config.files import options_tracker
 from palserver.config.files.options_tracker import OptionsFileTracker
 from palserver.history.groups import load_groups
+from tests.support.simulated.configured_server import write_settings
 from tests.support.simulated.server import SimulatedServer
 
 RULES = "GROUP guests eve\nEXCLUDE F GROUP guests\n"
@@ -152,6 +153,27 @@ def test_forced_reread_drops_rules_for_good(server, loss, is_named):
     restart(server)
     assert not server.node.files.options or not server.node.files.options.rules
     assert KEPT not in " ".join(server.warnings("options"))
+
+
+@pytest.mark.parametrize("apply", [reread, restart])
+@pytest.mark.parametrize("has_default", [True, False])
+def test_removed_setting_returns_to_default_file(
+    configured_server, settings_path, apply, has_default
+):
+    server = configured_server
+    if has_default:
+        server.options.write_text("EXCLUDE F USER bob")
+        os.utime(server.options, (0, 0))
+    settings_path.with_name("site.rules").write_text(RULES)
+    write_settings(settings_path, "options = site.rules")
+    reread(server)
+    assert is_eve_excluded(server)
+
+    write_settings(settings_path)
+    apply(server)
+    assert is_eve_excluded(server) is not has_default
+    assert (server.checkout("bob", user="bob") == "excluded") is has_default
+    assert (KEPT in " ".join(server.warnings("options"))) is not has_default
 
 
 def test_force_that_license_needs_keeps_rules(server):
