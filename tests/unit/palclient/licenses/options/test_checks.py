@@ -106,3 +106,26 @@ def test_rule_for_feature_of_other_server_is_harmless():
     assert find(text) == []
     first, second = find(text, lists_harmless=True)
     assert first.identity != second.identity
+
+
+@pytest.mark.parametrize(
+    "text, expected",
+    [
+        ("LINGER SKETCH 60\nLINGER {} 30", "This LINGER has no effect."),
+        (
+            "MAX_BORROW_HOURS SKETCH 6\nMAX_BORROW_HOURS {} 3",
+            "This MAX_BORROW_HOURS has no effect.",
+        ),
+        ("MAX 1 SKETCH USER ALL_USERS\nMAX 2 {} USER ann", "This MAX cannot raise the limit"),
+        ("INCLUDE SKETCH USER ann\nEXCLUDE {} USER ann", "ann is both included and excluded."),
+    ],
+)
+def test_case_of_feature_hides_conflict_only_between_two_features(text, expected):
+    both = read_license_file(f"{LICENSE.text}INCREMENT sketch v 1.0 permanent 3 SIGN=3".encode())
+    same_case, other_case = (
+        read_options_file(text.format(name).encode()) for name in ("SKETCH", "sketch")
+    )
+    for options, license_file in ((other_case, None), (other_case, LICENSE), (same_case, both)):
+        (finding,) = check_options(options, license_file)
+        assert finding.message.startswith(expected)
+    assert check_options(other_case, both) == []
