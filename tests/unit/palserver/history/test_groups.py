@@ -54,6 +54,13 @@ def test_user_counts_toward_each_of_their_groups_with_heaviest_group_first():
     ]
 
 
+@pytest.mark.parametrize("is_old, expected", [(0, [2, 5]), (1, [None, None])])
+def test_group_has_found_full_unless_older_release_recorded_feature(is_old, expected):
+    rows = [make_usage("ann", found_full=2), make_usage("bob", found_full=3)]
+    table = summarize_by_group(USER_GROUPS, [*rows, make_usage(is_old=is_old)], host_rows=[])
+    assert [row["found_full"] for row in table] == expected
+
+
 def test_group_without_seat_time_sums_counters_and_has_zero_percent():
     row = make_usage("bob", checkouts=1, denials=2, no_seat=3, queued=4)
     (staff,) = summarize_by_group(USER_GROUPS, [row, row], host_rows=[])
