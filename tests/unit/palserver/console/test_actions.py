@@ -31,6 +31,25 @@ def test_new_holder_does_not_invalidate_preview_of_forced_reread(server, admin):
     assert admin.post("/console/reread", **form, force=1).status == 200
 
 
+def test_problem_that_arose_after_preview_needs_new_confirmation(server, admin):
+    server.write_license("0.9 permanent 5")
+    form = hidden_fields(admin.get("/console/reread"))
+    server.checkout("lease-1", user="ann", version="1.0")
+
+    response = admin.post("/console/reread", force="1", **form)
+    assert response.status == 409
+    assert "Review the updated preview below. ann@pc would lose F" in page_text(response)
+
+
+def test_force_box_does_nothing_if_no_problem_was_shown(server, admin):
+    """In a triad, the box may be meant for another server."""
+    server.options.write_text("EXCLUDE F USER eve")
+    admin.submit("/console/reread")
+    server.options.unlink()
+    assert admin.submit("/console/reread", {"force": "1"}).status == 200
+    assert server.node.files.options is not None
+
+
 def test_borrowed_seat_is_freed_only_with_force(server, admin):
     server.write_license("1.0 permanent 5 BORROW=720")
     admin.submit("/console/reread")
