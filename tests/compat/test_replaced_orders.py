@@ -15,6 +15,9 @@ ORDERS = [
     ("--replace --feature F=10 --expires 2091-12-31", {"F": 10, "G": 1}),
     ("--replace --feature F=10 --version 2", {"F": 10, "G": 1}),
     ("--replace --feature F=4 --drop G", {"F": 4}),
+    ("--replace --feature F=8 --starts 2092-01-01 --expires 2092-12-31", {"F": 4}),
+    ("--replace --feature F=6 --feature G=1 --expires 2091-12-31", {"F": 6, "G": 1}),
+    ("--drop G", {"F": 6}),
 ]
 
 
