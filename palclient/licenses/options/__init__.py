@@ -8,7 +8,7 @@ Module map:
     addresses     expand IPv6 addresses and patterns for matching
     networks      parse and index networks and address ranges
     selection     find the features and license lines that a rule applies to
-    named_users   read the lists of named users
+    named_users   read and check the lists of named users
     lint          explain why a name can never match
     user_domains  find users who are named both with and without a domain
     joined_lines  detect options hidden by missing line breaks

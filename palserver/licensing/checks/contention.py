@@ -43,7 +43,7 @@ def select_contested(
         if rules and rules.check_access(feature, client):
             ineligible.append(request)
             continue
-        is_named = rules is not None and feature in rules.named_features
+        is_named = rules is not None and feature in rules.named_users
         if is_named or request.for_s or (request.version, request.count) not in known_to_fit:
             eligible = find_eligible_seats(request, config, rules, wall_s)
             if isinstance(eligible, ApiResponse):

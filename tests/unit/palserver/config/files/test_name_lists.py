@@ -1,0 +1,151 @@
+"""What a server says about a list of named users that is empty or too long."""
+
+import pytest
+
+from palclient import cli
+from palclient.errors import ConfigError
+from tests.support.simulated.server import DAY_S, SimulatedServer
+
+THREE_NAMED = "1.0 permanent 3 USER_BASED"
+TEAM = "GROUP team ann bob chen\nINCLUDE F GROUP team\n"
+TOO_MANY = "The options file lists 3 named users of F, but the limit is 2."
+NOBODY = "The options file lists no named users of F."
+
+
+@pytest.fixture
+def server(tmp_path):
+    """A server with three named users, which has not started."""
+    with SimulatedServer(tmp_path, THREE_NAMED, ttl_s=100 * DAY_S) as server:
+        server.options.write_text(TEAM)
+        yield server
+
+
+def reread(server, **options):
+    """Reread the files, and return everything that the command prints as a warning."""
+    report = server.run(server.admin.reread(**options))
+    return "\n".join([*report["problems"], *report["warnings"]])
+
+
+def list_admitted(server, version="1.0"):
+    users = "ann", "bob", "chen", "dee"
+    return [user for user in users if server.checkout(user, user, version) == 201]
+
+
+def lint(server, capsys, day="2030-03-01"):
+    cli.main(["license", "lint", str(server.license), "--on", day])
+    return "".join(capsys.readouterr())
+
+
+def test_list_that_fits_causes_no_warning(server, capsys):
+    assert "named" not in reread(server.start()) + lint(server, capsys)
+    assert server.warnings("options") == []
+
+
+@pytest.mark.parametrize(
+    "rules, cause",
+    [
+        (f"INCLUDE F USER dee\n{TEAM}", "Left out: chen."),
+        ("INCLUDE F USER *", NOBODY),
+        ("INCLUDEALL USER ann", NOBODY),
+    ],
+)
+def test_edit_that_leaves_users_out_needs_force_and_warns_once(server, capsys, rules, cause):
+    server.start().options.write_text(rules)
+    assert cause in lint(server, capsys)
+    with pytest.raises(ConfigError, match=cause):
+        reread(server)
+    assert server.checkout("a", "chen") == 201
+    server.checkin("a")
+
+    output = reread(server, force=True)
+    assert output.count(cause) == output.count("named users of F") == 1
+    assert server.checkout("b", "chen") == "not-included"
+    [warning] = server.warnings("options")
+    assert "named users of F" in warning
+    assert "chen" not in warning  # Any client can read the status.
+
+
+def test_smaller_license_needs_no_force_and_only_last_name_loses_access(server):
+    assert list_admitted(server.start()) == ["ann", "bob", "chen"]
+    server.write_license("1.0 permanent 2 USER_BASED")
+    output = reread(server)
+    assert output.count(TOO_MANY) == 1
+    assert "Left out: chen." in output
+    assert "chen" in output.replace("Left out: chen.", "")  # As a holder who will be denied.
+    assert TOO_MANY in server.warnings("options")
+    assert server.checkout("a", "bob") == 201
+    assert server.checkout("b", "chen") == "not-included"
+
+
+def test_overlong_list_blocks_only_edits_that_leave_out_someone_else(server):
+    server.write_license("1.0 permanent 2 USER_BASED", "1.0 1-mar-2030 1 USER_BASED")
+    server.start().advance(DAY_S)
+    assert server.warnings("options") == [TOO_MANY]
+    server.options.write_text(f"TIMEOUTALL 900\n{TEAM}")
+    reread(server)
+    server.options.write_text("INCLUDE F USER chen,ann,bob")
+    with pytest.raises(ConfigError, match="Left out: bob"):
+        reread(server)
+
+
+def test_server_starts_with_overlong_list(server):
+    server.start().stop()
+    server.options.write_text(f"{TEAM}INCLUDE F USER dee")
+    assert list_admitted(server.start()) == ["ann", "bob", "chen"]
+    assert "Left out: dee." in server.read_debug_log()
+
+
+def test_first_named_order_needs_no_force_and_admits_nobody_without_options_file(server, capsys):
+    server.options.unlink()
+    server.write_license("1.0 permanent 3")
+    server.start().write_license(THREE_NAMED)
+    assert reread(server).count(NOBODY) == 1
+    assert NOBODY in lint(server, capsys)
+    assert server.warnings("options") == [NOBODY]
+    server.stop()
+    assert list_admitted(server.start()) == []
+
+
+@pytest.mark.parametrize("rules, problem", [(TEAM, TOO_MANY), (None, NOBODY)])
+def test_waiting_order_is_checked_before_it_starts(server, capsys, rules, problem):
+    server.options.write_text(rules) if rules else server.options.unlink()
+    server.write_license("1.0 31-may-2030 3")
+    server.start().write_license("1.0 31-may-2030 3", "1.0 permanent 2 USER_BASED START=1-jun-2030")
+    warning = f"{problem[:-1]} for the order that starts on 2030-06-01."
+    assert warning in reread(server)
+    assert warning in lint(server, capsys)
+    assert server.warnings("options") == []  # Until it is within --warn-days.
+    server.advance(85 * DAY_S)
+    assert server.warnings("options") == [warning]
+    assert server.checkout("a", "chen") == 201
+    server.advance(7 * DAY_S)
+    assert server.checkout("b", "chen") == "not-included"
+
+
+def test_waiting_renewal_does_not_hide_todays_omission(server):
+    server.write_license(
+        "1.0 31-may-2030 3 USER_BASED", "1.0 permanent 2 USER_BASED START=1-jun-2030"
+    )
+    server.start().options.write_text(f"INCLUDE F USER dee\n{TEAM}")
+    with pytest.raises(ConfigError, match="4 named users of F, but the limit is 3"):
+        reread(server)
+
+
+@pytest.mark.parametrize("feature", ["F", "F:VERSION=1.0"])
+def test_list_does_not_hold_up_automatic_renewal(server, feature):
+    server.write_license("1.0 1-mar-2030 3 USER_BASED")
+    server.options.write_text(TEAM.replace("F", feature))
+    server.start().write_license("2.0 1-mar-2031 2 USER_BASED")
+    for seconds in (0, 60, DAY_S, 60):
+        server.advance(seconds)
+        server.run(server.admin.renewal.poll())
+    assert list_admitted(server, "2.0") == ["ann", "bob"]
+    assert TOO_MANY in server.warnings("options")
+
+
+def test_mix_is_explained_and_named_line_is_served_once_floating_one_expires(server):
+    server.write_license(THREE_NAMED, "1.0 1-mar-2030 1")
+    assert "not served while F has floating seats" in reread(server.start())
+    assert list_admitted(server) == ["ann"]
+    server.advance(2 * DAY_S)
+    assert server.checkout("a", "chen") == 201
