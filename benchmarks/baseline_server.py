@@ -1,5 +1,6 @@
 """Compare a single server with an earlier commit's: ``make bench BASELINE=COMMIT``. Linux only."""
 
+import json
 import os
 import sys
 import tempfile
@@ -36,7 +37,13 @@ def measure_checkouts(rounds):
                 rounds,
                 *(partial(_measure_cpu_s, server) for server in servers),
                 label="server CPU per checkout and check-in : baseline",
-                target="",
+                target="1.05",
+            ),
+            measure_pairs(
+                rounds,
+                *(partial(_measure_denial_cpu_s, server) for server in servers),
+                label="server CPU per tentative denial : baseline",
+                target="1.2",
             ),
             measure_pairs(
                 rounds,
@@ -49,7 +56,7 @@ def measure_checkouts(rounds):
 
 def _start_server(stack, directory, python):
     server = stack.enter_context(ServerProcess(directory))
-    server.write_license(X=f"permanent {SEATS}")
+    server.write_license(X=f"permanent {SEATS}", FULL="permanent 1")
     # Replace the interpreter, and make it import its own palserver instead of this checkout's.
     launcher = ["sh", "-c", 'shift && unset PYTHONPATH && exec "$0" -P "$@"', python]
     return server.start("--ttl", TTL_S, discard_log=True, command_prefix=launcher)
@@ -63,6 +70,24 @@ def _measure_cpu_s(server):
     before_s = process_cpu_s(server.process.pid)
     list(load.send_concurrently(server.port, [islice(_make_client(), 2 * CHECKOUTS)]))
     time.sleep(COOLDOWN_S)  # Include the history and the events, which are written later.
+    return (process_cpu_s(server.process.pid) - before_s) / CHECKOUTS
+
+
+def _measure_denial_cpu_s(server):
+    """Time the requests of users who find their best edition full."""
+    server.checkout(load.make_lease_id(0xFFFFFFFF, 0), feature="FULL")  # A repeat renews it.
+    client_number = next(_client_numbers)
+    fields = json.loads(load.CHECKOUT_BODY) | {"feature": "FULL", "tentative": True}
+    before_s = process_cpu_s(server.process.pid)
+    with load.connect(server.port) as sock:
+        for serial in range(CHECKOUTS):
+            fields["holder"]["user"] = f"user{serial}"
+            fields["holder"]["host"] = f"pc{client_number}"
+            lease_id = load.make_lease_id(client_number, serial)
+            request = load.checkout_request(lease_id, json.dumps(fields).encode())
+            if not load.send_request(sock, request).startswith(b"HTTP/1.1 409 "):
+                raise RuntimeError("the pool is not full")
+    time.sleep(COOLDOWN_S)
     return (process_cpu_s(server.process.pid) - before_s) / CHECKOUTS
 
 
