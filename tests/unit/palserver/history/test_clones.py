@@ -9,6 +9,7 @@ from palserver.history.clones import (
     snapshot_standalone_history,
 )
 from palserver.history.file import HISTORY_FILE, HistoryDatabase, UsageHistory, read_rows
+from palserver.history.usage_counter import LevelRow
 from tests.support.systems import is_private
 from tests.support.usage_rows import make_usage, store_usage
 
@@ -69,8 +70,16 @@ def test_corrections_leave_highest_value_of_each_duplicated_counter():
     assert offset_rows(snapshots) == [make_usage(hours=-2, checkouts=-2, queued=-8)]
 
 
-def test_different_days_are_duplicates_only_in_user_rows():
-    """A user's row covers the whole period, and has the date of their last use."""
-    clone = [make_usage(hours=1), make_usage("ann", hours=1)]
-    original = [make_usage(day=2, hours=2), make_usage("ann", day=2, hours=3)]
-    assert offset_rows([clone, original]) == [make_usage("ann", hours=-1)]
+def test_different_days_are_duplicates_only_in_rows_for_whole_period():
+    """A level's row has the last date on which it occurred."""
+    clone = UsageHistory(
+        rows=[make_usage(hours=1), make_usage("ann", hours=1)._replace(day="")],
+        levels=[LevelRow("2030-03-01", "F", 1, 60)],
+    )
+    original = UsageHistory(
+        rows=[make_usage(day=2, hours=2), make_usage("ann", hours=3)._replace(day="")],
+        levels=[LevelRow("2030-03-02", "F", 1, 90)],
+    )
+    corrections = offset_duplicates([clone, original])
+    assert corrections.rows == [make_usage("ann", hours=-1)._replace(day="")]
+    assert [level.seconds for level in corrections.levels] == [-60]

@@ -66,7 +66,7 @@ def test_file_that_was_moved_aside_and_back_keeps_its_rows(database, tmp_path):
 def test_user_row_sums_counters_and_keeps_highest_peak_across_days(database, tmp_path):
     database.add([make_row("2030-02-28", "ann", peak=5, counters=1)], NOW_S)
     database.add([make_row("2030-03-01", "ann", peak=3, counters=2)], NOW_S)
-    assert read_rows(tmp_path) == [make_row("2030-03-01", "ann", peak=5, counters=3)]
+    assert read_rows(tmp_path) == [make_row("", "ann", peak=5, counters=3)]
 
 
 def test_levels_are_summed_over_period_and_kept_apart_from_rows(database, tmp_path):
@@ -148,7 +148,7 @@ def test_period_includes_its_first_and_last_day(database, tmp_path):
     days = [f"2030-02-0{day}" for day in (1, 2, 3, 4)]
     database.add([make_row(day, user) for day in days for user in (ALL_USERS, "ann")], NOW_S)
     rows = read_rows(tmp_path, since=days[1], until=days[2])
-    assert rows == [make_row(days[1]), make_row(days[2]), make_row(days[2], "ann", counters=2)]
+    assert rows == [make_row(days[1]), make_row(days[2]), make_row("", "ann", counters=2)]
 
 
 def test_only_host_history_may_be_missing(tmp_path):
