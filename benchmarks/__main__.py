@@ -14,6 +14,7 @@ from functools import partial
 from benchmarks import (
     admin,
     baseline,
+    baseline_history,
     baseline_server,
     campus,
     inputs,
@@ -55,6 +56,7 @@ PARTS: dict[str, Callable[[int], Sequence[TimingRow | ValueRow]]] = {
     "outage": outage.measure_outages,
     "runaways": runaways.measure_single_server,
     "runaways-triad": runaways.measure_triad,
+    "baseline-history": baseline_history.measure_year,
     "baseline-warm": baseline.measure_warm_calls,
     "baseline-server": baseline_server.measure_checkouts,
 }

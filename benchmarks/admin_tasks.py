@@ -16,12 +16,13 @@ from benchmarks.sites import SEATS
 from palserver.events.event import AuditEvent
 from palserver.events.file import EventDatabase
 from palserver.history.file import HistoryDatabase
-from palserver.history.usage_counter import ALL_USERS, UsageRow, local_day
+from palserver.history.usage_counter import ALL_USERS, LevelRow, UsageRow, local_day
 from palserver.state_dir.admin_channel import RESPONSE_TIMEOUT_S
 from tests.support.processes.servers import HOST
 
 DAYS = 365
 USERS_PER_DAY = 1_000
+LEVELS_PER_DAY = 300
 EVENTS = 30_000
 USERS_PER_GROUP = 100
 USER_RULES = 2_000
@@ -39,10 +40,10 @@ def write_records(state_dir, users):
         for age in range(DAYS, 0, -1):
             day = (local_day(now_s) - timedelta(days=age)).isoformat()
             names = [f"user{(age * USERS_PER_DAY + n) % users}" for n in range(USERS_PER_DAY)]
-            counters = 1, 0, 3600.5 + age, 2, 0, 0, 0
-            history.add(
-                [UsageRow(day, "X", name, *counters) for name in (ALL_USERS, *names)], now_s
-            )
+            counters = 1, 0, 3600.5 + age, 2, 0, 0, 0, 1
+            rows = [UsageRow(day, "X", name, *counters) for name in (ALL_USERS, *names)]
+            rows += [LevelRow(day, "X", n + 1, 60.5 + age) for n in range(LEVELS_PER_DAY)]
+            history.add(rows, now_s)
     with closing(EventDatabase(state_dir)) as events:
         now_us = int(now_s * 1e6)
         events.add([AuditEvent(now_us - n, "checkout", "X", f"user{n}") for n in range(EVENTS)])
