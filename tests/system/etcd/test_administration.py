@@ -165,6 +165,11 @@ def test_reread_on_standby_needs_force_to_remove_held_feature(triad):
     triad.checkout()
     triad.write_license(G="permanent 1")
     standby = triad.nodes[2]
+    triad.write_license(G="permanent 2", to=[triad.primary])
+    checked = standby.run_command("check")
+    assert checked.returncode == 2
+    assert f"Would change on {triad.primary.servername}: G: from no seats to 2" in checked.stderr
+    assert f"Unless forced, {triad.primary.servername} would reject its files" in checked.stderr
     refused = standby.run_command("reread")
     assert refused.returncode == 2
     assert "ann@pc7 would lose F" in refused.stderr

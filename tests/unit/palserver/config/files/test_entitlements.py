@@ -69,6 +69,14 @@ def test_difference_names_server_features_and_date(load, peer_orders, phrases):
         assert list(describe_starts("b", peer, "a", local)) == phrases
 
 
+def test_line_behind_main_file_starts_when_that_expires(load, config_dir):
+    peer = summarize(load(CAD))
+    load(CAD, "FEATURE CAD acme 1.0 30-jun-2031 5")
+    local = summarize(config_dir.load("1.lic", "0.lic"))
+    phrases = list(describe_starts("a", local, "b", peer))
+    assert phrases == ["b lacks the license for CAD that starts on 2030-07-01"]
+
+
 def test_increment_differs_from_overlapping_order(load):
     other = "FEATURE CAD acme 2.0 31-may-2030 3"
     first = summarize(load(CAD, other))
