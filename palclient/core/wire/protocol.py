@@ -55,9 +55,10 @@ REMOVED = "removed"
 UNAUTHORIZED = "unauthorized"
 # The titles of "not-included" and "over-max" for a feature with named users. Released servers send
 # them, so they must never be reworded.
-NOT_NAMED_TITLE = "The user is not a licensed named user"
-NAMED_SEAT_TITLE = "The named user's seat is in use"
-NAMED_MESSAGE_KEYS = {NOT_NAMED_TITLE: "not-named", NAMED_SEAT_TITLE: "named-seat-in-use"}
+NAMED_MESSAGE_KEYS = {
+    "The user is not a licensed named user": "not-named",
+    "The named user's seat is in use": "named-seat-in-use",
+}
 
 
 # --- replies --------------------------------------------------------------------------------------
