@@ -15,7 +15,7 @@ from palserver.model.roles import Role
 
 def decide(rules, feature, client):
     errors = rules.check_access(feature, client), rules.check_borrow_access(feature, client)
-    limits, reserve_lines = rules.get_quotas(feature, client)
+    limits, reserve_lines, *_ = rules.get_quotas(feature, client)
     quotas = [(limit.line, limit.type, limit.name.lower(), limit.seats) for limit in limits]
     return [error and dict(error.body) for error in errors], quotas, reserve_lines
 
