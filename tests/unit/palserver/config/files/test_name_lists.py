@@ -67,12 +67,14 @@ def test_edit_that_leaves_users_out_needs_force_and_warns_once(server, capsys, r
 
 def test_smaller_license_needs_no_force_and_only_last_name_loses_access(server):
     assert list_admitted(server.start()) == ["ann", "bob", "chen"]
+    server.checkin("bob")
     server.write_license("1.0 permanent 2 USER_BASED")
     output = reread(server)
     assert output.count(TOO_MANY) == 1
     assert "Left out: chen." in output
     assert "chen" in output.replace("Left out: chen.", "")  # As a holder who will be denied.
     assert TOO_MANY in server.warnings("options")
+    server.checkin("chen")
     assert server.checkout("a", "bob") == 201
     assert server.checkout("b", "chen") == "not-included"
 
