@@ -98,7 +98,7 @@ def test_usage_page_marks_figures_that_older_release_did_not_record(server, admi
     store_usage(server.settings.state_dir, *rows)
     body = admin.get("/console/usage").body
     assert body.count('aria-label="unknown">?') == 4
-    assert f"An older release recorded usage up to {day}" in body
+    assert f"An older release recorded usage from {day} to {day}" in body
 
 
 def test_groups_appear_once_defined_but_in_csv_only_on_request(server, admin):

@@ -54,10 +54,16 @@ def test_user_counts_toward_each_of_their_groups_with_heaviest_group_first():
     ]
 
 
-@pytest.mark.parametrize("is_old, expected", [(0, [2, 5]), (1, [None, None])])
-def test_group_has_found_full_unless_older_release_recorded_feature(is_old, expected):
-    rows = [make_usage("ann", found_full=2), make_usage("bob", found_full=3)]
-    table = summarize_by_group(USER_GROUPS, [*rows, make_usage(is_old=is_old)], host_rows=[])
+@pytest.mark.parametrize(
+    "found_full, is_old, expected",
+    [(2, 0, [2, 5]), (2, 1, [2, 5]), (0, 0, [0, 3]), (0, 1, [None, 3])],
+)
+def test_group_has_found_full_unless_nothing_is_known(found_full, is_old, expected):
+    rows = [
+        make_usage("ann", found_full=found_full, is_old=is_old),
+        make_usage("bob", found_full=3),
+    ]
+    table = summarize_by_group(USER_GROUPS, [*rows, make_usage(is_old=1)], host_rows=[])
     assert [row["found_full"] for row in table] == expected
 
 
