@@ -128,6 +128,17 @@ def test_summary_of_large_license_is_small(load):
     assert first.endswith("more that starts on 2030-03-02")
 
 
+def test_day_beyond_full_summary_is_not_reported_as_missing(load):
+    lines = [
+        f"INCREMENT F{day} acme 1.0 permanent 1 START={format_day(day)}" for day in range(1, 13)
+    ]
+    local = summarize(load("\n".join([CAD, *lines])))
+    peer = summarize(load("\n".join([CAD, *lines[1:]])))
+    phrases = ["b lacks the license for F1 that starts on 2030-03-02"]
+    assert list(describe_starts("a", local, "b", peer)) == phrases
+    assert list(describe_starts("b", peer, "a", local)) == phrases
+
+
 def draw_order(rng):
     start = rng.choice([-9, -9, 2, 4])
     kind = rng.choice(["FEATURE", "FEATURE", "INCREMENT"])
