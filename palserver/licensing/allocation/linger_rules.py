@@ -1,4 +1,4 @@
-"""Keep checked-in seats from lingering while other users wait for them."""
+"""Keep checked-in seats from lingering while checkouts are queued for them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from palserver.licensing.allocation.pool_view import ANY_VERSION, PoolView
 from palserver.licensing.allocation.queue_rules import QueueRules
 from palserver.licensing.allocation.suite_queue import has_own_seat
 from palserver.licensing.rules.option_rules import MaxSeatLimit
-from palserver.licensing.tracking.lingering import LingerOwner, get_linger_owner, is_lingering
+from palserver.licensing.tracking.lingering import is_lingering
 from palserver.licensing.tracking.seat_counts import HeldSeatCounts
 from palserver.model.requests import Checkout
 from palserver.model.seats import SeatRecord
@@ -22,9 +22,10 @@ _SeatsByQuota = Counter[tuple[str, MaxSeatLimit]]
 def free_awaited_seats(
     pools: PoolView, records: list[SeatRecord], leaving: Collection[str]
 ) -> list[SeatRecord]:
-    """Return a check-in's ``records``, in which the seats that others wait for do not linger.
+    """Return a check-in's ``records``, in which the seats that are awaited do not linger.
 
-    Call this before the records are applied. Queued checkouts in ``leaving`` do not count.
+    Call this before the records are applied. Queued checkouts in ``leaving`` do not count. The
+    owner's own do, or its later jobs could reclaim the seat ahead of them indefinitely.
     """
     counts = pools.counts
     if counts is None:
@@ -32,19 +33,16 @@ def free_awaited_seats(
     released = _count_released_seats(pools, counts, records)
 
     @cache
-    def is_awaited(pool: str, owner: LingerOwner) -> bool:
-        for requests in _iter_waiters(pools, pool):
-            queued = requests[0]
-            if queued.id in leaving or get_linger_owner(queued.holder) == owner:
-                continue
-            if all(_is_allowed(pools, counts, request, released) for request in requests):
-                return True
-        return False
+    def is_awaited(pool: str) -> bool:
+        return any(
+            all(_is_allowed(pools, counts, request, released) for request in requests)
+            for requests in _iter_waiters(pools, pool)
+            if requests[0].id not in leaving
+        )
 
     def must_be_freed(record: SeatRecord) -> bool:
-        if record.grant is None or not is_lingering(record.grant):
-            return False
-        return is_awaited(record.feature, get_linger_owner(record.grant.holder))
+        grant = record.grant
+        return grant is not None and is_lingering(grant) and is_awaited(record.feature)
 
     return [replace(record, grant=None) if must_be_freed(record) else record for record in records]
 

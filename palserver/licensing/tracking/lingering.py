@@ -15,8 +15,6 @@ from palserver.model.timing import CLOCK_DRIFT_MARGIN
 LINGER_PREFIX = "lingers:"
 """The ID prefix of a checkout whose seats are lingering. Clients cannot use such IDs."""
 
-LingerOwner = tuple[object, object]
-
 
 def lingering_grant(grant: SeatGrant, linger_s: float) -> SeatGrant:
     """Return a grant that holds a checkout's seats for ``linger_s`` seconds after check-in."""
@@ -30,24 +28,19 @@ def is_lingering(grant: SeatGrant) -> bool:
     return grant.id.startswith(LINGER_PREFIX)
 
 
-def get_linger_owner(holder: Mapping[str, object]) -> LingerOwner:
-    """Return the user and host for which a holder's seats linger."""
-    return holder.get("user"), holder.get("host")
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LingeringSeatIndex:
     """The indexes of the lingering seats, by feature, user and host."""
 
-    _seats: dict[tuple[str, LingerOwner], set[int]] = field(default_factory=dict)
+    _seats: dict[tuple[str, object, object], set[int]] = field(default_factory=dict)
 
     def get(self, feature: str, holder: Mapping[str, object]) -> Collection[int]:
         """Return the seats that linger for this holder."""
-        return self._seats.get((feature, get_linger_owner(holder)), ())
+        return self._seats.get((feature, holder.get("user"), holder.get("host")), ())
 
     def toggle(self, feature: str, holder: Mapping[str, object], index: int) -> None:
         """Add a seat to a holder's lingering seats, or remove it if already present."""
-        key = feature, get_linger_owner(holder)
+        key = feature, holder.get("user"), holder.get("host")
         seats = self._seats.setdefault(key, set())
         seats ^= {index}
         if not seats:

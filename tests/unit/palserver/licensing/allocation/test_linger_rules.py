@@ -40,6 +40,14 @@ def test_owner_reclaims_lingering_seat_once_while_others_wait():
     assert poll(master, "cy") == 201
 
 
+def test_later_jobs_of_owner_do_not_pass_its_queued_one():
+    master = make_full_pool()
+    assert poll(master, "ann") == 202
+    master.checkin("ann")
+    assert master.checkout("again", "ann") == "seats-taken"
+    assert poll(master, "ann") == 201
+
+
 def test_owner_does_not_pass_queue_for_more_seats_than_linger():
     master = make_full_pool()
     master.checkin("ann")
@@ -56,10 +64,9 @@ def test_owner_does_not_pass_queue_for_more_seats_than_linger():
         ("MAX 1 A USER ALL_USERS", "bob"),
         ("GROUP team bob cy\nMAX 1 A GROUP team", "cy"),
         ("RESERVE 1 A USER ann\nRESERVE 1 A USER bob", "cy"),
-        ("", "ann"),
     ],
 )
-def test_seat_lingers_if_no_other_waiter_could_take_it(rule, waiter):
+def test_seat_lingers_if_no_waiter_could_take_it(rule, waiter):
     master = make_full_pool(LINGER + rule)
     assert poll(master, waiter) == 202
     master.checkin("ann")
