@@ -42,4 +42,4 @@ def test_fake_triad_reports_one_denial_and_canceled_wait_holds_nothing():
         pools = triad.usage()["features"]
         assert [(pool["in_use"], pool["queued"]) for pool in pools] == [(0, 0), (0, 0)]
         report = [entry for node in triad.nodes for entry in node.report()]
-    assert [entry["feature"] for entry in report if entry["event"] == "DENIED"] == ["PRO"]
+    assert [entry["feature"] for entry in report if entry["event"] == "DENIED"] == ["STD"]
