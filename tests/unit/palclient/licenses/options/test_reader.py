@@ -484,3 +484,16 @@ def test_pasted_spaces_and_inner_bom_are_read_as_in_clean_file(old, new, encodin
 def test_byte_that_may_be_letter_does_not_split_name(text, encoding):
     (error, *_) = read_options_file(text.encode(encoding)).errors
     assert "Save the file as UTF-8" in error.advice
+
+
+@pytest.mark.parametrize("first", ["GROUP staff ann", "EXCLUDE f USER bob", "EXCLUDE f USER bob "])
+@pytest.mark.parametrize("second", ["# Site B", "#####", "GROUP lab cy", "timeoutall 3600"])
+def test_bom_ends_last_line_of_joined_file(first, second):
+    clean = read_options_file(f"{first}\n{second}\nMAX 1 f USER cy".encode())
+    options = read_options_file(f"{first}\ufeff{second}\nMAX\xa01 f USER cy".encode())
+    assert (options.groups, options.enforced_rules) == (clean.groups, clean.enforced_rules)
+    assert options.errors == ()
+
+
+def test_rule_after_bom_can_be_commented_out():
+    assert read_options_file("#\ufeffEXCLUDE f USER bob\n".encode()).rules == ()
