@@ -57,6 +57,8 @@ def _is_deliberate(bare: Sequence[ListedUser], qualified: Sequence[ListedUser]) 
     """Return whether a feature admits the account and excludes its namesake from a domain."""
     included = _list_features(bare, "INCLUDE")
     excluded = _list_features(qualified, "EXCLUDE")
+    if _list_features(bare, "INCLUDE_BORROW") & _list_features(qualified, "EXCLUDE_BORROW"):
+        return True
     return bool(included and excluded) and bool(included & excluded or "" in included | excluded)
 
 
