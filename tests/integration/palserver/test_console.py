@@ -164,8 +164,10 @@ def test_usage_chart_and_csv_match_report_command(server, admin):
     """The web console's usage page must show the same data as ``palserver report``."""
     server.start().checkin(server.checkout(user="=cmd").body["id"])
     admin.log_in()
-    (chart,) = re.findall("<svg.*?</svg>", admin.get("/console/usage").body, re.DOTALL)
-    assert chart in server.run_command("report", "--html", "-").stdout.replace("\n", "")
+    days, levels = re.findall("<svg.*?</svg>", admin.get("/console/usage").body, re.DOTALL)
+    html = server.run_command("report", "--html", "-").stdout.replace("\n", "")
+    assert days in html
+    assert levels in html
 
     csv_lines = admin.get("/console/usage.csv").body.removeprefix("\ufeff").splitlines()
     assert csv_lines == server.run_command("report", "--csv", "-").stdout.splitlines()
@@ -329,8 +331,8 @@ def test_usage_page_and_csv_show_totals_by_group(server, admin):
     admin.log_in()
     page = admin.get_text("/console/usage")
 
-    # The columns are group, type, hours, share, checkouts, denials and seat shortages.
-    assert re.search(r"By group .* <b>design users 0.0 100 % 1 0 0 lab hosts 0.0 100 % 1", page)
+    # The columns are group, type, hours, share, checkouts, denials, no seat and found full.
+    assert re.search(r"By group .* <b>design users 0.0 100 % 1 0 0 0 lab hosts 0.0 100 % 1", page)
     assert "usage is incomplete" not in page
 
     # The CSV export includes groups only on request.
