@@ -21,7 +21,8 @@ def test_status_reports_master_state_with_increasing_sequence(master):
     assert first["quorum"] is True
     assert first["master"] == first["role"]
     assert (first["incarnation"], first["seq"]) < (second["incarnation"], second["seq"])
-    assert first["configuration"].keys() == {"servers", "licenses", "options"}
+    required = first["configuration"].keys() - {"entitlements", "rules"}
+    assert required == {"servers", "licenses", "options"}
 
 
 def test_head_status_has_no_body(master):

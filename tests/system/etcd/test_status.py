@@ -72,7 +72,8 @@ def test_sole_survivor_advises_rebuild_after_both_peers_are_replaced(keyed_triad
     for node in lost:
         node.kill()
     wait_for_warning(survivor, "etcd has no quorum")
-    assert f"{keyed_triad.etcd_port} and {keyed_triad.etcd_port + 1}" in survivor.warnings()
+    # The ports are named once a poll has found the members unreachable.
+    wait_for_warning(survivor, f"{keyed_triad.etcd_port} and {keyed_triad.etcd_port + 1}")
     assert "delete" not in survivor.warnings()
 
     # Once the license replaces both peers, the quorum cannot return without a rebuild.
