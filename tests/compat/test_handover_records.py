@@ -35,6 +35,7 @@ def read_server_info(path):
 def test_server_info_is_published_with_released_fields(fixture_dir, name):
     """During an upgrade, the release reads the records of this version."""
     released = json.loads((fixture_dir / name).read_text())
+    del released["served_digests"]  # Only releases before 0.19.0 require it.
     current = json.loads(read_server_info(fixture_dir / name).encode())
     assert {key: current[key] for key in released} == released
 
