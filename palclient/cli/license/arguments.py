@@ -1,10 +1,13 @@
-"""Argument types of the license commands."""
+"""Argument types of the license commands, and the refusal of well-formed arguments."""
 
 from __future__ import annotations
 
-from argparse import ArgumentTypeError
+from argparse import ArgumentTypeError, Namespace
 from datetime import date
+from typing import NoReturn
 
+from palclient.cli.exit_codes import ExitCode
+from palclient.cli.output import print_message
 from palclient.licenses.file.feature_lines import MONTHS
 
 
@@ -34,3 +37,9 @@ def parse_public_key(text: str) -> bytes:
     if len(key) != 32:
         raise ArgumentTypeError(f"must have 64 hexadecimal digits, got {text!a}")
     return key
+
+
+def refuse(options: Namespace, message: str) -> NoReturn:
+    """Exit like ``parser.error``, but without the usage text, which only helps with syntax."""
+    print_message(f"{options.parser.prog}: error: {message}")
+    raise SystemExit(ExitCode.USAGE)
