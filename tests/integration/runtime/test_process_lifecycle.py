@@ -659,11 +659,14 @@ def test_resumed_process_renews_leases_on_new_connection() -> None:
         application.process.send_signal(signal.SIGCONT)
         gap_s = float(application.wait_for_line("Resumed(gap_s=").partition("=")[2].rstrip(")"))
         assert gap_s > 2
-        wait_until(lambda: len(master.request_log) > request_count, "the next request")
-        connection_number, _, target = master.request_log[request_count]
-        assert target == "/v1/renewals"
-        assert connection_number > 0
         application.wait_for_line("Recovered(")  # the overdue renewal has succeeded
+        # The status request that checks the TTL is due at the same time, and may arrive first.
+        connection_number = next(
+            number
+            for number, _, target in master.request_log[request_count:]
+            if target == "/v1/renewals"
+        )
+        assert connection_number > 0
 
         application.send_line()
         application.wait_for_line("held")
