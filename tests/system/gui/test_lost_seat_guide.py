@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 
 TK_APPLICATION = """
 from palclient.tk import show_license
-lease = acquire(root, "F", ttl=1)
+lease = acquire(root, "F", ttl=6)
 editor = tk.Text(root)
 root.title("Editor")
 is_editable = lambda: editor["state"] == "normal"
@@ -22,7 +22,7 @@ call_later = root.after
 run = root.mainloop
 """
 QT_APPLICATION = """
-lease = acquire(window, "F", ttl=1)
+lease = acquire(window, "F", ttl=6)
 editor = QtWidgets.QPlainTextEdit(window)
 window.setWindowTitle("Editor")
 is_editable = lambda: not editor.isReadOnly()
@@ -31,6 +31,12 @@ run = application.exec
 """
 # The watchers only execute the test's commands while a dialog is open.
 MAIN_LOOP = """
+from palclient import LeaseLost
+def get_loss_cause():
+    try:
+        lease.ensure_held()
+    except LeaseLost as error:
+        return error.cause
 def execute_commands():
     call_later(10, execute_commands)
     if not dialogs():
@@ -125,9 +131,14 @@ def test_message_box_reports_loss_if_window_cannot_be_imported(toolkit, server, 
         dialog = DialogDriver(child, toolkit, user_environment)
         child.wait_for_line("running")
         child.send_line("sys.modules['palclient.dialog.controller.dialog_controller'] = None")
-        dialog.wait_for_value("is_editable()", True)
-        remove_seat(server)
-        activate_window("License", environment)
+        activate_window("Editor", environment)
+        # The cause is known one round trip after the loss, and a message box cannot be updated.
+        with PythonProcess(OTHER_APPLICATION, environment=environment):
+            activate_window("Mail", environment)
+            remove_seat(server)
+            dialog.wait_for_value("get_loss_cause()", "id-returned")
+            dialog.press_keys("alt+Tab")
+            activate_window("License", environment)
         message = "application.activeModalWidget().text()"
         if toolkit == "Tk":
             message = "root.tk.eval('.__tk__messagebox.msg cget -text')"
