@@ -4,7 +4,7 @@ import json
 from datetime import UTC, datetime
 
 from palclient import read_license_file, read_options_file
-from palserver.licensing.rules.option_rules import build_rules_if_needed
+from palserver.licensing.rules.option_rules import build_option_rules
 from palserver.licensing.rules.pool_lines import build_pool_lines
 from palserver.licensing.service import LicenseRequestDispatcher
 from palserver.licensing.tracking.removal import find_checkout_ids
@@ -41,7 +41,7 @@ class DispatcherHarness:
         options_file = read_options_file(options.encode())
         assert license_file.errors + options_file.errors == ()
         pools = build_pool_lines(license_file)
-        self.rules = build_rules_if_needed(options_file if options else None, pools)
+        self.rules = build_option_rules(options_file if options else None, pools)
         self.config = NodeConfig(
             role=Role.PRIMARY,
             triad=("27000@lic1",),

@@ -5,7 +5,7 @@ from datetime import date
 
 from palclient import read_license_file, read_options_file
 from palclient.licenses.validation import validate_files
-from palserver.licensing.rules.option_rules import build_rules_if_needed
+from palserver.licensing.rules.option_rules import build_option_rules
 from palserver.licensing.rules.pool_lines import build_pool_lines
 from tests.support.simulated.dispatcher import LICENSE_HEADER, DispatcherHarness
 
@@ -24,7 +24,7 @@ class MultiLicenseDispatcherHarness(DispatcherHarness):
         validation = validate_files(files, today=date(2030, 1, 1))
         assert validation.errors == ()
         pools = build_pool_lines(validation.license)
-        self.rules = build_rules_if_needed(
+        self.rules = build_option_rules(
             read_options_file(options.encode()) if options else None, pools
         )
         self.config = replace(self.config, features=dict.fromkeys(pools, 0), lines=pools)
