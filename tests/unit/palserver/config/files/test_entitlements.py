@@ -123,7 +123,7 @@ def test_summary_of_large_license_is_small(load):
     ]
     local = summarize(load("\n".join(lines)))
     assert len(json.dumps(local)) < 2000
-    first, *_ = describe_starts("a", local, "b", summarize(load(CAD)))
+    first, *_ = describe_starts("a", local, "b", summarize(load("\n".join(lines[::12]))))
     assert first.startswith("b lacks the license for F1, F109")
     assert first.endswith("more that starts on 2030-03-02")
 
