@@ -74,8 +74,8 @@ def read_license(settings: NodeSettings) -> LoadedLicense:
     if rejection is not None:
         raise LicenseFileError(str(rejection), path=rejection.path, line=rejection.line)
     mixed = find_mixed_lines(license_file, to_utc_datetime(config.wall_epoch_s).date())
-    features = tuple(line for line in license_file.features if line not in mixed)
-    served = replace(license_file, features=features)
+    unmixed = tuple(line for line in license_file.features if line not in mixed)
+    served = replace(license_file, features=unmixed)
     not_served = [*enforcement.find_unserved_lines(served, strict=False)]
     not_served += sorted((line.line, "its feature has floating seats") for line in mixed)
     facts = {
