@@ -11,6 +11,7 @@ from dataclasses import replace
 
 import pytest
 
+from palserver.config.changes.config_history import ConfigHistory
 from palserver.history.file import read_rows
 from palserver.history.report import summarize
 from palserver.model.requests import Checkout
@@ -53,6 +54,7 @@ def test_removed_options_setting_returns_to_default_file(server):
 
 def test_deleting_restricted_line_is_not_reported_if_other_line_was_already_open(server):
     """The stored ``open_lines`` say that version 1.0 of H was open to all."""
+    assert ConfigHistory(server.settings.state_dir).last  # An unreadable file reports nothing.
     lines = server.license.read_text().splitlines(keepends=True)
     server.license.write_text("".join(line for line in lines if "SIGN=02" not in line))
     assert "no effect" not in " ".join(server.start().warnings("files"))
