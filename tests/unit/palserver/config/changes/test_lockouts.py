@@ -82,6 +82,16 @@ def test_denying_one_of_two_features_is_not_treated_as_lockout(server):
     assert server.warnings("options") == []
 
 
+@pytest.mark.parametrize("closed, closing", ["FG", "GF"])
+def test_refusal_quotes_rule_that_closes_last_feature(server, closed, closing):
+    with server.license.open("a") as file:
+        file.write(f"FEATURE G {server.vendor} 1.0 permanent 1 SIGN=0000000000AA\n")
+    server.options.write_text(f"EXCLUDE {closed} USER *\n")
+    server.start().options.write_text(f"EXCLUDE {closed} USER *\nEXCLUDE {closing} USER *\n")
+    with pytest.raises(ConfigError, match=r"(?i)All checkouts would be denied.*line 2"):
+        reread(server)
+
+
 class ServerCertificateInstaller:
     """Starts a server with a certificate from an intermediate CA, and can replace it on disk."""
 
