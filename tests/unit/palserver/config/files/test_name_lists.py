@@ -124,6 +124,25 @@ def test_waiting_order_is_checked_before_it_starts(server, capsys, rules, proble
     assert server.checkout("b", "chen") == "not-included"
 
 
+@pytest.mark.parametrize("rules, problem", [(TEAM, TOO_MANY), (None, NOBODY)])
+def test_order_that_is_only_on_disk_is_checked_before_it_starts(server, rules, problem):
+    server.options.write_text(rules) if rules else server.options.unlink()
+    server.write_license("1.0 1-mar-2030 3")
+    server.start().write_license("1.0 1-mar-2030 3", "1.0 permanent 2 USER_BASED START=2-mar-2030")
+    warning = f"{problem[:-1]} for the order that starts on 2030-03-02."
+    server.run(server.admin.refresh_warnings())
+    assert server.warnings("options") == [warning]
+    reread(server)
+    assert server.warnings("options") == [warning]
+
+
+def test_edit_that_is_only_on_disk_is_not_reported_as_being_in_force(server):
+    server.start().options.write_text("INCLUDE F USER *")
+    server.run(server.admin.refresh_warnings())
+    assert server.warnings("options") == []
+    assert NOBODY in server.warnings("files")[0]
+
+
 def test_waiting_renewal_does_not_hide_todays_omission(server):
     server.write_license(
         "1.0 31-may-2030 3 USER_BASED", "1.0 permanent 2 USER_BASED START=1-jun-2030"
