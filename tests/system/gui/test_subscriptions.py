@@ -177,7 +177,7 @@ logging.basicConfig(stream=sys.stdout)
 """
 
 
-@pytest.mark.parametrize("toolkit", ["PyQt6"])
+@pytest.mark.parametrize("toolkit", ["PyQt6"], indirect=True)
 def test_reminder_import_failure_does_not_abort_application(start_subscriber):
     dialog = start_subscriber(
         f"{ACTIVATE_KEY_CODE}shop_response = card_declined{BREAK_DIALOG_IMPORT_CODE}"
