@@ -6,6 +6,7 @@ Each application runs in a child process and prints its progress. Seats are coun
 from __future__ import annotations
 
 import os
+import re
 import signal
 import sys
 import time
@@ -648,18 +649,20 @@ def test_resumed_process_renews_leases_on_new_connection() -> None:
         PythonProcess(PRINT_EVENTS_PROGRAM, f"{server.port}@127.0.0.1") as application,
     ):
         application.wait_for_line("held")
-        application.process.send_signal(signal.SIGSTOP)
-        stopped_at = time.monotonic()
-        request_count = len(master.request_log)
-        wait_until(
-            lambda: time.monotonic() > stopped_at + 5.5,
-            "the renewal (due within 3 s) is more than 2 s overdue",
-        )
+        # A suspension is only noticed while the renewal thread waits. Give the thread time to get
+        # there, and try again if it was still busy.
+        for _ in range(3):
+            time.sleep(1)
+            application.process.send_signal(signal.SIGSTOP)
+            request_count = len(master.request_log)
+            time.sleep(4.5)  # the renewal, due within 2 s, is then more than 2 s overdue
+            application.process.send_signal(signal.SIGCONT)
 
-        application.process.send_signal(signal.SIGCONT)
-        gap_s = float(application.wait_for_line("Resumed(gap_s=").partition("=")[2].rstrip(")"))
-        assert gap_s > 2
-        application.wait_for_line("Recovered(")  # the overdue renewal has succeeded
+            application.wait_for_line("Recovered(")  # the overdue renewal has succeeded
+            if gaps := re.findall(r"Resumed\(gap_s=(.+)\)", "\n".join(application.stdout_lines)):
+                break
+        assert len(gaps) == 1
+        assert float(gaps[0]) > 2
         # The status request that checks the TTL is due at the same time, and may arrive first.
         connection_number = next(
             number
