@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import socket
 import subprocess
 import sys
@@ -200,7 +201,7 @@ def test_reinstall_is_refused_if_new_account_cannot_read_server_key(server, run_
 def test_install_accepts_unreadable_file_if_drop_in_adds_groups(server, run_cli, tmp_path):
     """Only root can read tmp_path, but a systemd drop-in might grant the service access."""
     install_command = ["service", "--install", "--license", server.license_file, "--user=nobody"]
-    install_command += ["--tls-cert", write_tls_pem(server).replace(tmp_path / "tls.pem")]
+    install_command += ["--tls-cert", shutil.move(write_tls_pem(server), tmp_path / "tls.pem")]
     assert run_cli(*install_command).exit_code == 1
     drop_ins = tmp_path / "palserver.service.d"
     drop_ins.mkdir()
