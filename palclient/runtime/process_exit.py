@@ -25,6 +25,8 @@ from palclient.transport.sockets import socket_creation
 # The time allowed at exit for releasing one session's seats, and for all sessions together.
 OWNER_EXIT_TIMEOUT_S = 1.0
 TOTAL_EXIT_TIMEOUT_S = 2.0
+# Before 3.11.6, Python may crash if a thread starts another one while the interpreter shuts down.
+THREAD_EXIT_TIMEOUT_S = 0.2 if sys.version_info < (3, 11, 6) else 0.0
 
 
 class ForkAware(Protocol):
@@ -46,6 +48,9 @@ class SeatOwner(Protocol):
 
     def close_flow(self, timeout_s: float) -> Flow[None]:
         """Release all seats within the timeout, and refuse new checkouts."""
+
+    def join_renewal_thread(self, timeout_s: float) -> None:
+        """Wait for the thread that ``close_flow`` has stopped."""
 
 
 class ForkSafeLock:
@@ -115,7 +120,9 @@ def close_each(owners: list[SeatOwner], per_owner_s: float = OWNER_EXIT_TIMEOUT_
         timeout_s = min(per_owner_s, (deadline - monotonic()) / remaining_owners)
         if timeout_s > 0:
             try:
+                owner_deadline = monotonic() + timeout_s
                 run(owner.close_flow(timeout_s), owner.transport)
+                owner.join_renewal_thread(min(THREAD_EXIT_TIMEOUT_S, owner_deadline - monotonic()))
             except Exception as error:  # noqa: BLE001
                 # Keep going, so that the other owners' seats are still released.
                 logs.write("error", "cannot return seats", error=error)

@@ -140,3 +140,37 @@ client.close(timeout=0)
         assert child.wait_for_exit() == 0, child.stderr
         assert child.stderr == ""
     assert triad.usage()["features"][0]["in_use"] == 0
+
+
+SLOW_RENEWAL_THREAD_PROGRAM = """
+import atexit, functools, os, sys, threading, time
+from palclient import checkout
+from palclient.runtime import process_exit
+
+process_exit.THREAD_EXIT_TIMEOUT_S = process_exit.TOTAL_EXIT_TIMEOUT_S = 90
+process_exit.close_each = functools.partial(process_exit.close_each, per_owner_s=90)
+is_busy, is_done = threading.Event(), threading.Event()
+atexit.register(lambda: print(is_done.is_set(), flush=True))  # Runs after palclient's handler.
+
+def work():
+    is_busy.set()
+    time.sleep(0.5)
+    is_done.set()
+
+lease = checkout("X", servers=sys.argv[1])
+if hasattr(os, "fork"):
+    if (child := os.fork()) == 0:
+        sys.exit()  # The child has no renewal thread, and must not wait for one.
+    os.waitpid(child, 0)
+lease._session.renewal_thread.call_soon(work)
+is_busy.wait()
+"""
+
+
+@pytest.mark.long(each_python=True)
+@pytest.mark.triad(features={"X": 1}, ttl_s=300.0, heartbeat_s=SLOW_HEARTBEAT_S)
+def test_exit_waits_for_renewal_thread(triad: FakeTriad) -> None:
+    """Before 3.11.6, Python may crash if that thread starts another one during shutdown."""
+    with PythonProcess(SLOW_RENEWAL_THREAD_PROGRAM, triad.servername) as child:
+        assert child.wait_for_exit() == 0, child.stderr
+    assert child.stdout_lines[-1] == "True"
