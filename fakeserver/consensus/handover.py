@@ -114,9 +114,9 @@ class HandoverCoordinator:
         # neither serve nor vote for another node in that term.
         durable.save_vote(term, self._successor)
         # The successor only accepts if it has caught up with our log position (`lineage`).
-        message = HandoverRequest(
-            **durable.message_header() | {"term": term}, lineage=durable.lineage
-        )
+        header = durable.message_header()
+        header["term"] = term
+        message = HandoverRequest(**header, lineage=durable.lineage)
         self.pending = PendingHandover(
             to=self._successor, message=message, send_at=now, deadline=now + self._failover_s
         )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Hashable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 
 from palserver import clock
@@ -22,7 +22,7 @@ class RelayFailureLog:
     """Logs each cause, which its format string identifies, at most once a minute."""
 
     def __init__(self) -> None:
-        self._logged_at: dict[Hashable, float] = {}
+        self._logged_at: dict[object, float] = {}
         # When each deferred cause first occurred in ``_term``, and its arguments.
         self._deferred: dict[str, tuple[float, tuple[object, ...]]] = {}
         self._term = 0
@@ -55,7 +55,7 @@ class RelayFailureLog:
             if self._claim_turn((subject, type(error))):
                 log.exception("Unexpected error while handling a relayed %s.", subject)
 
-    def _claim_turn(self, cause: Hashable) -> bool:
+    def _claim_turn(self, cause: object) -> bool:
         now = clock.elapsed_s()
         is_due = now >= self._logged_at.get(cause, LONG_AGO) + LOG_INTERVAL_S
         if is_due:
