@@ -97,7 +97,7 @@ def test_tls_detection_waits_for_first_byte_until_timeout(server, tmp_path):
     with server.connect() as plain, server.connect() as encrypted:
         # Connections that have sent nothing yet block no other client, and still work later.
         assert server.checkout().status == 201
-        plain.sendall(b"GET /healthz HTTP/1.1\r\n\r\n")
+        plain.sendall(b"GET /healthz HTTP/1.1\r\nhost: localhost\r\n\r\n")
         assert plain.recv(12) == b"HTTP/1.1 200"
 
         ssl_context = ssl.create_default_context(cafile=ca_file)

@@ -36,8 +36,10 @@ def test_request_timeout_closes_slow_connections_but_not_keep_alive_ones(server)
         keep_alive = stack.enter_context(server.connect())
         keep_alive.sendall(STATUS_REQUEST)
         silent, slow_headers, slow_body = (stack.enter_context(server.connect()) for _ in range(3))
-        slow_headers.sendall(STATUS_REQUEST + b"GET / HTTP/1.1\r\nx: ")
-        slow_body.sendall(b"POST /v1/renewals HTTP/1.1\r\ncontent-length: 60000\r\n\r\n")
+        slow_headers.sendall(STATUS_REQUEST + b"GET / HTTP/1.1\r\nhost: localhost\r\nx: ")
+        slow_body.sendall(
+            b"POST /v1/renewals HTTP/1.1\r\nhost: localhost\r\ncontent-length: 60000\r\n\r\n"
+        )
         assert server.checkout().status == 201
 
         # Each poll trickles in one more byte. Unlike "and", "&" polls all three connections.
@@ -122,7 +124,8 @@ def test_closed_connections_are_freed_without_garbage_collection(server):
     server.exec_python("import gc; gc.disable()")
     for _ in range(20):
         with socket.create_connection((HOST, server.port)) as abandoned:
-            abandoned.sendall(b"GET /metrics HTTP/1.1\r\n\r\n" * 4)  # Closed with some queued.
+            # Closed with some queued.
+            abandoned.sendall(b"GET /metrics HTTP/1.1\r\nhost: localhost\r\n\r\n" * 4)
         server.status()
     count = "sum(type(item).__name__ == 'ClientConnection' for item in gc.get_objects())"
 

@@ -34,7 +34,7 @@ MAX_LOOP_ITERATIONS = 20_000
 def encode_request(method, path, body=None, **headers):
     """Encode an HTTP request with a JSON body. Underscores in header names stand for hyphens."""
     content = "" if body is None else json.dumps(body)
-    headers = {"content_length": len(content)} | headers
+    headers = {"host": "localhost", "content_length": len(content)} | headers
     lines = [f"{name.replace('_', '-')}: {value}" for name, value in headers.items()]
     return "\r\n".join([f"{method} {path} HTTP/1.1", *lines, "", content]).encode()
 

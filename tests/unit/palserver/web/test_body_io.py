@@ -9,7 +9,9 @@ from tests.support.simulated.web_server import encode_renewal
 @pytest.mark.parametrize("size, status", [(MAX_REQUEST_BYTES, 200), (MAX_REQUEST_BYTES + 1, 413)])
 def test_chunked_body_is_joined_up_to_size_limit(web, size, status):
     body = b'{"ids": []'.ljust(size - 1) + b"}"
-    client = web.connect().send(b"POST /v1/renewals HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n")
+    client = web.connect().send(
+        b"POST /v1/renewals HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n"
+    )
     for chunk in (body[:5], body[5:], b""):
         client.send(b"%x\r\n%b\r\n" % (len(chunk), chunk))
     assert client.read_response().status == status

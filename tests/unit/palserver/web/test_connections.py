@@ -92,7 +92,7 @@ def test_header_limit_applies_to_each_request(web, earlier_requests, size, statu
     client = web.connect()
     for _ in range(earlier_requests):
         client.request()
-    data = b"GET /v1/status HTTP/1.1\r\nx: ".ljust(size - 4, b"x") + b"\r\n\r\n"
+    data = b"GET /v1/status HTTP/1.1\r\nhost: localhost\r\nx: ".ljust(size - 4, b"x") + b"\r\n\r\n"
     assert client.send(data[:100]).request(data[100:]).status == status
 
 
