@@ -85,9 +85,11 @@ def _send_and_validate(base_url: str, case: AnyCase) -> None:
         positive_data_acceptance,
         unsupported_method,  # tested elsewhere
     ]
-    # Only an invalid body must be rejected. Unknown headers are ignored (RFC 9110).
-    body = case.meta.components.get(ParameterLocation.BODY) if case.meta else None
-    if body is None or not body.mode.is_negative:
-        excluded.append(negative_data_rejection)
     case.headers.pop("Prefer", None)  # A long poll would only delay the response.
-    case.call_and_validate(base_url=base_url, excluded_checks=excluded, timeout=REQUEST_TIMEOUT_S)
+    response = case.call(base_url=base_url, timeout=REQUEST_TIMEOUT_S)
+    # Only an invalid body must be rejected. Unknown headers are ignored (RFC 9110).
+    # schemathesis does not count 413, for a body that is too large, as a rejection.
+    body = case.meta.components.get(ParameterLocation.BODY) if case.meta else None
+    if body is None or not body.mode.is_negative or response.status_code == 413:
+        excluded.append(negative_data_rejection)
+    case.validate_response(response, excluded_checks=excluded)
