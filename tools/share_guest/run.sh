@@ -9,7 +9,7 @@ python=$2
 shift 2
 test "$(id -u)" = 0 || { echo 'These tests need root.' >&2; exit 1; }
 "$python" -c 'import sys; sys.exit(sys.version_info[:2] != (3, 11))' ||
-    { echo 'The guest has Python 3.11. Pass PYTHON=python3.11 VENV=.venv-3.11.' >&2; exit 1; }
+    { echo 'The guest has Python 3.11, so the tests must use it too.' >&2; exit 1; }
 sh "$tools/unpack.sh" "$directory"
 
 root=$directory/root
