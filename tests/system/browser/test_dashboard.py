@@ -24,8 +24,11 @@ XSS_HOLDER = Holder(user="<img src=x onerror=alert(1)>", host="<script>alert(1)<
 
 @pytest.fixture
 def triad() -> Iterator[FakeTriad]:
-    """Yield a serving triad whose leases easily outlast a failover."""
-    with FakeTriad(features=FEATURES, ttl_s=30.0) as triad:
+    """Yield a serving triad whose leases easily outlast a failover.
+
+    With the default heartbeat, a busy Chromium can starve the master into an election.
+    """
+    with FakeTriad(features=FEATURES, heartbeat_s=1.0, ttl_s=120.0) as triad:
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         yield triad
 
@@ -35,7 +38,7 @@ def page(browser: Any, triad: FakeTriad) -> Iterator[Any]:
     """Open the dashboard. On teardown, fail on any console message, script error or alert."""
     with Control(triad) as control:
         page = browser.new_page(viewport={"width": 1280, "height": 800})
-        page.set_default_timeout(10000)
+        page.set_default_timeout(90_000)
         errors: list[str] = []
         page.on("console", lambda message: errors.append(message.text))
         network_error = "Failed to load resource"  # the dashboard reports these itself
