@@ -81,6 +81,9 @@ class JoinedLineDetector:
         # Uppercase keywords therefore match mid-word, and others only at the start of a word.
         keyword_pattern = rf"(?:{keywords}|\b(?i:{keywords}))(?=\s)"
         self._search_keyword = re.compile(keyword_pattern).search
+        # A BOM after a comment's text starts a file that was appended without a line break.
+        appended_pattern = rf"(?<=[^#\s\ufeff])[ \t]*\ufeff((?i:{keywords}))\s"
+        self._search_appended_option = re.compile(appended_pattern).search
         self._syntax = syntax
         self._field_patterns = dict.fromkeys(numeric_fields, _NUMBER)
         self._field_patterns["TYPE"] = f"(?i:{'|'.join(types)})"
@@ -99,6 +102,8 @@ class JoinedLineDetector:
                 options = list(self._iter_options(line))
                 if option := _find_hidden_option(options, is_only_line=is_only_line):
                     yield Token(text=option.keyword, line=number, column=option.column)
+                elif match := self._search_appended_option(line):
+                    yield Token(text=match[1], line=number, column=match.start(1) + 1)
 
     def _iter_options(self, line: str) -> Iterator[_EmbeddedOption]:
         """Yield each complete option, such as ``MAX 2 DRAW USER ann``, anywhere in ``line``.
