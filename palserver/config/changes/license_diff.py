@@ -27,6 +27,7 @@ SEAT_AND_DATE_FIELDS = frozenset({"kind", "version", "count", "expiry", "START"}
 # Line numbers, fields that duplicate the keywords, and signatures. A signature changes with every
 # edit, so `comparison` compares the signing key instead.
 _IGNORED_FIELDS = frozenset({"line", "superseded_by", "attributes", "components", "SIGN", "SIGN2"})
+_ORDER_FIELDS = frozenset({"ISSUED", "SUPERSEDE"})
 _KEYWORD_BY_FIELD = {
     "heartbeat_interval_s": "HEARTBEAT_INTERVAL",
     "primary_is_master": "PRIMARY_IS_MASTER",
@@ -54,13 +55,25 @@ def group_line_fields(license_file: LicenseFile) -> dict[str, list[LineFields]]:
 
 
 def group_superseded_fields(license_file: LicenseFile) -> dict[str, list[LineFields]]:
-    """Like `group_line_fields`, for the feature lines that SUPERSEDE ends before they expire."""
+    """Like `group_line_fields`, for the feature lines that SUPERSEDE ends before they expire.
+
+    A line that a later order repeats is left out, because its seats are not lost.
+    """
+    superseders = find_superseding_lines(license_file.features)
+    if not superseders:
+        return {}
+    remaining = {_identify_terms(line) for line in license_file.features if line not in superseders}
     lines = tuple(
         line
-        for line, newer in find_superseding_lines(license_file.features).items()
-        if not line.is_expired(get_start_date(newer))
+        for line, newer in superseders.items()
+        if not line.is_expired(get_start_date(newer)) and _identify_terms(line) not in remaining
     )
     return group_line_fields(LicenseFile(features=lines))
+
+
+def _identify_terms(line: FeatureLine) -> frozenset[tuple[str, str]]:
+    """Return the fields that stay the same when a later order repeats a line."""
+    return frozenset(it for it in _extract_fields(line).items() if it[0] not in _ORDER_FIELDS)
 
 
 def list_new_subjects(old: LinesBySubject, new: LinesBySubject) -> Iterator[str]:
