@@ -143,6 +143,16 @@ def test_edit_that_is_only_on_disk_is_not_reported_as_being_in_force(server):
     assert NOBODY in server.warnings("files")[0]
 
 
+def test_limit_that_is_only_on_disk_is_not_reported_as_being_in_force(server):
+    """An administrator would remove a name that still has a seat."""
+    server.start().write_license("1.0 permanent 2 USER_BASED")
+    server.run(server.admin.refresh_warnings())
+    assert list_admitted(server) == ["ann", "bob", "chen"]
+    assert server.warnings("options") == [f"With the license files on disk: {TOO_MANY}"]
+    reread(server)
+    assert TOO_MANY in server.warnings("options")
+
+
 def test_waiting_renewal_does_not_hide_todays_omission(server):
     server.write_license(
         "1.0 31-may-2030 3 USER_BASED", "1.0 permanent 2 USER_BASED START=1-jun-2030"
