@@ -81,8 +81,8 @@ class JoinedLineDetector:
         # Uppercase keywords therefore match mid-word, and others only at the start of a word.
         keyword_pattern = rf"(?:{keywords}|\b(?i:{keywords}))(?=\s)"
         self._search_keyword = re.compile(keyword_pattern).search
-        # A BOM after a comment's text starts a file that was appended without a line break.
-        appended_pattern = rf"(?<=[^#\s\ufeff])[ \t]*\ufeff((?i:{keywords}))\s"
+        # A BOM after a comment's text or a divider starts a file that was appended to it.
+        appended_pattern = rf"(?:[^#\s\ufeff]|####)[ \t]*\ufeff((?i:{keywords}))\s"
         self._search_appended_option = re.compile(appended_pattern).search
         self._syntax = syntax
         self._field_patterns = dict.fromkeys(numeric_fields, _NUMBER)

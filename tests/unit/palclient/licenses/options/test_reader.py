@@ -499,7 +499,7 @@ def test_rule_after_bom_can_be_commented_out():
     assert read_options_file("#\ufeffEXCLUDE f USER bob\n".encode()).rules == ()
 
 
-@pytest.mark.parametrize("first", ["# End of site A", "EXCLUDE f USER bob # left in May "])
+@pytest.mark.parametrize("first", ["# End of site A", "EXCLUDE f USER bob # left ", "#" * 20])
 @pytest.mark.parametrize("second", ["INCLUDE f USER ann,cy", "exclude f USER cy", "GROUP lab cy"])
 def test_rule_of_file_joined_to_comment_is_reported_as_void(first, second):
     options = read_options_file(f"{first}\ufeff{second}\nMAX 1 f USER cy".encode())
