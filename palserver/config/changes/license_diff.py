@@ -12,7 +12,11 @@ from dataclasses import fields
 from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.server_lines import ServerLine, VendorLine
-from palclient.licenses.file.supersede import find_superseding_lines, get_start_date
+from palclient.licenses.file.supersede import (
+    find_superseding_lines,
+    get_start_date,
+    list_superseded,
+)
 from palclient.messages.secrecy import hide_secrets
 from palclient.text.excerpt import escape_unprintable
 
@@ -62,7 +66,13 @@ def group_superseded_fields(license_file: LicenseFile) -> dict[str, list[LineFie
     superseders = find_superseding_lines(license_file.features)
     if not superseders:
         return {}
-    remaining = {_identify_terms(line) for line in license_file.features if line not in superseders}
+    # Without a serial number or SUPERSEDE, equal INCREMENT lines may be two purchases.
+    remaining = {
+        _identify_terms(line)
+        for line in license_file.features
+        if line not in superseders
+        and (line.kind == "FEATURE" or line.attribute("SN") or list_superseded(line))
+    }
     lines = tuple(
         line
         for line, newer in superseders.items()
