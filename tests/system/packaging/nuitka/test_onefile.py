@@ -31,6 +31,7 @@ def executable(tmp_path_factory):
     command = [
         *(os.environ["NUITKA_PYTHON"], "-m", "nuitka", "--mode=onefile", "--lto=no"),
         *("--onefile-no-compression", "--nofollow-import-to=tkinter", f"--output-dir={build_dir}"),
+        "--static-libpython=no",  # many builds of Python only have the shared library
         *(f"--noinclude-custom-mode={name}:bytecode" for name in DEPENDENCIES.split()),
         *os.environ.get("NUITKA_FLAGS", "").split(),
         Path(__file__).with_name("application.py"),
