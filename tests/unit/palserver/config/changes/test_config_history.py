@@ -77,6 +77,16 @@ def test_harmful_license_edit_causes_startup_warning_until_forced_reread(server,
     assert server.warnings("files") == []
 
 
+def test_startup_warning_does_not_predict_rejected_reread(server):
+    """The files are already active, so a reread finds no change to reject."""
+    server.start().stop()
+    edit_license(server, "permanent", "1-jan-2020")
+    server.start()
+    (warning,) = (text for text in reread(server)["warnings"] if "--force" in text)
+    assert "F would become unavailable" in warning
+    assert "reject" not in warning
+
+
 @pytest.mark.parametrize("apply_change", [restart, reread])
 def test_restoring_license_clears_version_downgrade_warning(server, apply_change):
     server.start().checkout("a", version="2.0")
