@@ -82,7 +82,9 @@ class JoinedLineDetector:
         keyword_pattern = rf"(?:{keywords}|\b(?i:{keywords}))(?=\s)"
         self._search_keyword = re.compile(keyword_pattern).search
         # A BOM after a comment's text or a divider starts a file that was appended to it.
-        appended_pattern = rf"(?:[^#\s\ufeff]|####)[ \t]*\ufeff((?i:{keywords}))\s"
+        # The text may end in a frame, as in "### End ###", but a single # disables the option.
+        comment_end = r"(?:[^#\s\ufeff](?:[ \t]*+###?)?|####)"
+        appended_pattern = rf"{comment_end}[ \t]*\ufeff((?i:{keywords}))\s"
         self._search_appended_option = re.compile(appended_pattern).search
         self._syntax = syntax
         self._field_patterns = dict.fromkeys(numeric_fields, _NUMBER)

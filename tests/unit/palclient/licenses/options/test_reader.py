@@ -499,7 +499,9 @@ def test_rule_after_bom_can_be_commented_out():
     assert read_options_file("#\ufeffEXCLUDE f USER bob\n".encode()).rules == ()
 
 
-@pytest.mark.parametrize("first", ["# End of site A", "EXCLUDE f USER bob # left ", "#" * 20])
+@pytest.mark.parametrize(
+    "first", ["# End of site A", "EXCLUDE f USER bob # left ", "#" * 20, "### End ###", "##End##"]
+)
 @pytest.mark.parametrize("second", ["INCLUDE f USER ann,cy", "exclude f USER cy", "GROUP lab cy"])
 def test_rule_of_file_joined_to_comment_is_reported_as_void(first, second):
     options = read_options_file(f"{first}\ufeff{second}\nMAX 1 f USER cy".encode())
@@ -508,7 +510,7 @@ def test_rule_of_file_joined_to_comment_is_reported_as_void(first, second):
     assert (finding.at.line, finding.at.column) == (1, len(first) + 2)
 
 
-@pytest.mark.parametrize("comment", ["#", "# ", "## "])
+@pytest.mark.parametrize("comment", ["#", "# ", "## ", "# End #"])
 def test_commented_out_rule_after_bom_is_not_reported(comment):
     options = read_options_file(f"{comment}\ufeffEXCLUDE f USER bob\nMAX 1 f USER cy".encode())
     assert options.findings == ()
