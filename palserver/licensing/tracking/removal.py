@@ -6,11 +6,12 @@ removed ID therefore gets a tombstone in a separate pool, and is rejected until 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from palclient.text.pacing import paced
+from palserver.licensing.tracking.seat_counts import HeldSeatCounts
 from palserver.licensing.tracking.sharing import MEMBER_POOL_PREFIX, get_feature, is_group_member
-from palserver.model.license_lines import all_spans, count_seats, covers_version
+from palserver.model.license_lines import all_spans, count_named_users, count_seats, covers_version
 from palserver.model.node_config import NodeConfig
 from palserver.model.seats import RecordVersion, SeatGrant, SeatRecord, SeatTable, require_grant
 from palserver.model.timing import HOUR_S, NEVER
@@ -68,12 +69,19 @@ def build_tombstones(
 
 
 def iter_unlicensed_leases(
-    table: SeatTable, config: NodeConfig, ids: Iterable[str], *, wall_s: float, grace_s: float
+    table: SeatTable,
+    config: NodeConfig,
+    ids: Iterable[str],
+    *,
+    wall_s: float,
+    grace_s: float,
+    get_counts: Callable[[], HeldSeatCounts | None],
 ) -> Iterator[str]:
     """Yield the lease ``ids`` to revoke because their license expired at least ``grace_s`` ago.
 
     Borrowed seats are exempt, as are leases that fit on the feature's remaining license lines. For
-    example, if 4 leases use an expired line and another line has 3 seats, only one is revoked.
+    example, if 4 leases use an expired line and another line has 3 seats, only one is revoked. A
+    named user who is still licensed keeps one seat, so the names that were left out lose theirs.
 
     A triad goes by the expiry stored with each lease, because its master may have missed a renewal.
     """
@@ -98,6 +106,24 @@ def iter_unlicensed_leases(
         has_room = still_in_use <= capacity
         if has_room and any(covers_version(line, grant.version) for line in valid_lines):
             continue
+        names = count_named_users(all_spans(valid_lines), grant.version)
+        if names and _is_own_named_seat(feature, grant, names, get_counts()):
+            continue
         if not is_group_member(seat):  # Members only share another lease's seats.
             revoked_seats[feature] += grant.count
         yield checkout_id
+
+
+def _is_own_named_seat(
+    feature: str, grant: SeatGrant, names: int, counts: HeldSeatCounts | None
+) -> bool:
+    """Whether the holder is among the first ``names`` named users, and holds no second seat."""
+    if counts is None:
+        return False
+    holder = grant.holder_with_metadata
+    quotas = counts.rules.get_quotas(feature, holder)
+    return 0 < quotas.position <= names and all(
+        counts.count_toward_limit(feature, limit, requester=holder) <= limit.seats
+        for limit in quotas.limits
+        if not limit.line
+    )
