@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import importlib.util
+import warnings
 from collections.abc import Callable, Coroutine
 from typing import Any, NoReturn, TypeVar
 
@@ -31,7 +32,10 @@ def new_qt_loop() -> asyncio.AbstractEventLoop:
     """Create PySide6's asyncio loop, which runs on Qt's event loop."""
     application_class = importlib.import_module("PySide6.QtCore").QCoreApplication
     application = application_class.instance() or application_class([])
-    loop_class = importlib.import_module("PySide6.QtAsyncio").QAsyncioEventLoop
+    with warnings.catch_warnings():
+        # The import defines a subclass of asyncio's deprecated event loop policy.
+        warnings.filterwarnings("ignore", "'asyncio.*EventLoopPolicy'", DeprecationWarning)
+        loop_class = importlib.import_module("PySide6.QtAsyncio").QAsyncioEventLoop
     loop: asyncio.AbstractEventLoop = loop_class(application)
     return loop
 
