@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -22,7 +23,9 @@ def build_with_pyinstaller(directory: Path, *options: str) -> Path:
 
 def run_python(*arguments: object) -> None:
     """Run the current interpreter with these arguments, and assert that it succeeds."""
-    result = subprocess.run(
-        [sys.executable, *map(str, arguments)], capture_output=True, text=True, check=False
-    )
+    # With PySide6, PyInstaller would otherwise pack the system's OpenSSL instead of conda's.
+    libraries = [f"{sys.base_prefix}/lib", os.environ.get("LD_LIBRARY_PATH")]
+    environment = os.environ | {"LD_LIBRARY_PATH": os.pathsep.join(filter(None, libraries))}
+    command = [sys.executable, *map(str, arguments)]
+    result = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout[-2000:] + result.stderr[-2000:]
