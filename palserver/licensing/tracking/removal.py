@@ -7,11 +7,18 @@ removed ID therefore gets a tombstone in a separate pool, and is rejected until 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
 
 from palclient.text.pacing import paced
 from palserver.licensing.tracking.seat_counts import HeldSeatCounts
 from palserver.licensing.tracking.sharing import MEMBER_POOL_PREFIX, get_feature, is_group_member
-from palserver.model.license_lines import all_spans, count_named_users, count_seats, covers_version
+from palserver.model.license_lines import (
+    SeatSpan,
+    all_spans,
+    count_named_users,
+    count_seats,
+    covers_version,
+)
 from palserver.model.node_config import NodeConfig
 from palserver.model.seats import RecordVersion, SeatGrant, SeatRecord, SeatTable, require_grant
 from palserver.model.timing import HOUR_S, NEVER
@@ -76,50 +83,65 @@ def iter_unlicensed_leases(
     wall_s: float,
     grace_s: float,
     get_counts: Callable[[], HeldSeatCounts | None],
+    left_out_ids: dict[str, str],
 ) -> Iterator[str]:
     """Yield the lease ``ids`` to revoke because their license expired at least ``grace_s`` ago.
 
     Borrowed seats are exempt, as are leases that fit on the feature's remaining license lines. For
     example, if 4 leases use an expired line and another line has 3 seats, only one is revoked. A
-    named user who is still licensed keeps one seat, so the names that were left out lose theirs.
+    named user who is still licensed keeps one seat while another lease can be revoked instead.
+    ``left_out_ids`` caches one such lease per feature, so that renewals rarely scan the pool.
 
     A triad goes by the expiry stored with each lease, because its master may have missed a renewal.
     """
     cutoff = wall_s - grace_s
-    is_triad = len(config.triad) > 1
     revoked_seats: dict[str, int] = {}
     for checkout_id in dict.fromkeys(ids):
         seat = table.first_seat(checkout_id)
-        if seat is None or require_grant(seat).borrowed_until:
+        if seat is None or not _is_past_grace(seat, config, cutoff):
             continue
         grant = require_grant(seat)
         feature = get_feature(seat)
         lines = config.lines.get(feature, ())
-        expiry = grant.license_expires_at
-        if not is_triad:
-            expiry = min(expiry, max([line.until_s for line in lines], default=NEVER))
-        if expiry > cutoff:
-            continue  # Still licensed, or within the grace period.
         valid_lines = [line for line in lines if line.from_s <= wall_s and line.until_s > cutoff]
-        capacity = count_seats(all_spans(valid_lines))
+        spans = all_spans(valid_lines)
+        capacity = count_seats(spans)
         still_in_use = table.seats_in_use(feature) - revoked_seats.setdefault(feature, 0)
         has_room = still_in_use <= capacity
         if has_room and any(covers_version(line, grant.version) for line in valid_lines):
             continue
-        names = count_named_users(all_spans(valid_lines), grant.version)
-        if names and _is_own_named_seat(feature, grant, names, get_counts()):
-            continue
+        counts = get_counts() if count_named_users(spans) else None
+        if counts and _is_own_named_seat(seat, spans, counts):
+            cached = table.seats_held_by(left_out_ids.get(feature, ""))
+            left_out = (
+                require_grant(other).id
+                for other in chain(cached, table.held_seats(feature))
+                if other.feature == feature
+                and _is_past_grace(other, config, cutoff)
+                and not _is_own_named_seat(other, spans, counts)
+            )
+            left_out_ids[feature] = next(left_out, "")
+            if left_out_ids[feature]:
+                continue
         if not is_group_member(seat):  # Members only share another lease's seats.
             revoked_seats[feature] += grant.count
         yield checkout_id
 
 
-def _is_own_named_seat(
-    feature: str, grant: SeatGrant, names: int, counts: HeldSeatCounts | None
-) -> bool:
-    """Whether the holder is among the first ``names`` named users, and holds no second seat."""
-    if counts is None:
-        return False
+def _is_past_grace(seat: SeatRecord, config: NodeConfig, cutoff: float) -> bool:
+    """Whether a seat is not borrowed, and its license had expired by the Unix time ``cutoff``."""
+    grant = require_grant(seat)
+    expiry = grant.license_expires_at
+    if len(config.triad) <= 1:
+        lines = config.lines.get(get_feature(seat), ())
+        expiry = min(expiry, max([line.until_s for line in lines], default=NEVER))
+    return expiry <= cutoff and not grant.borrowed_until
+
+
+def _is_own_named_seat(seat: SeatRecord, spans: list[SeatSpan], counts: HeldSeatCounts) -> bool:
+    """Whether the holder is among the named users of ``spans``, and holds no second seat."""
+    feature, grant = get_feature(seat), require_grant(seat)
+    names = count_named_users(spans, grant.version)
     holder = grant.holder_with_metadata
     quotas = counts.rules.get_quotas(feature, holder)
     return 0 < quotas.position <= names and all(
