@@ -56,7 +56,7 @@ def find_etcd(explicit_path: Path | None, search_path: str | None = None) -> Pat
         raise ConfigError(message, advice="Correct the path.")
     raise ConfigError(
         f"A triad requires etcd, which was not found in {bin_dir} or on the PATH.",
-        advice="Install etcd 3.5 or later in either location and make it executable. Alternatively,"
+        advice="Install etcd 3.6 in either location and make it executable. Alternatively,"
         " set its path with --etcd-program FILE, or use an external cluster with"
         " --etcd URL,URL,URL.",
     )

@@ -134,9 +134,17 @@ def test_missing_program_has_no_version(tmp_path):
     assert program_version(tmp_path / "etcd") == ""
 
 
-@pytest.mark.parametrize("version, drawback", [("3.4.23", "fixes"), ("3.5.9", "events")])
+@pytest.mark.parametrize(
+    "version, drawback", [("3.4.23", "fixes"), ("3.5.9", "events"), ("3.5.30", "fixes")]
+)
 def test_upgrade_advice_names_drawback_of_version(version, drawback):
-    assert drawback in "".join(advice([version]))
+    (text,) = advice([version])
+    assert drawback in text
+    assert "to the latest 3.5 release and then to 3.6" in text
+
+
+def test_maintained_versions_get_no_advice():
+    assert not list(advice(["3.6.0", "3.7.1"]))
 
 
 def test_cluster_version_applies_even_if_one_peer_does_not_know_it():
