@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import fields
+from datetime import date
 
-from palclient.licenses.file.feature_lines import FeatureLine, PackageLine
+from palclient.licenses.file.feature_lines import FeatureLine, PackageLine, parse_date
 from palclient.licenses.file.model import LicenseFile
 from palclient.licenses.file.server_lines import ServerLine, VendorLine
 from palclient.licenses.file.supersede import (
@@ -115,30 +116,54 @@ def _format_field_value(value: object) -> str:
 
 
 def describe_line_changes(
-    subject: str, old: LinesBySubject, new: LinesBySubject, already_reported: Collection[str]
+    subject: str,
+    old: LinesBySubject,
+    new: LinesBySubject,
+    already_reported: Collection[str],
+    today: date = date.max,
 ) -> Iterator[str]:
     """Yield a readable diff of the license lines for ``subject``, such as a feature name.
 
     For example: "F: the new line is missing BORROW=48." Each new line is compared with the most
     similar old line, preferably a removed one. Fields in ``already_reported`` are skipped.
+
+    A line with other seats or dates is a new order, whose ISSUED date is expected to differ. It is
+    described as a whole, unless its seats were already reported and it has started by ``today``.
     """
     before = old.get(subject, ())
     after = new.get(subject, ())
     added = [line for line in after if line not in before]
     removed = [line for line in before if line not in after]
-    if not before:
-        if not already_reported:
-            yield f"{subject}: a new line."
-        return
     adjective = "new" if removed else "added"
+    known_terms = {_format_terms(line) for line in before}
     for line in added[:MAX_COMPARED_LINES]:
-        if differences := _diff_against_closest(line, removed or before, already_reported):
+        ignored = already_reported
+        terms = _format_terms(line)
+        if terms and (already_reported or terms not in known_terms):
+            ignored = SEAT_AND_DATE_FIELDS | _ORDER_FIELDS
+            if not already_reported or (parse_date(line.get("START", "")) or today) > today:
+                if "SUPERSEDE" in line:
+                    terms += f", which replaces earlier orders of {line['SUPERSEDE'] or subject}"
+                yield escape_unprintable(f"{subject}: a new {line['kind']} line for {terms}.")
+        elif not before and not already_reported:
+            yield f"{subject}: a new line."
+        if before and (differences := _diff_against_closest(line, removed or before, ignored)):
             yield escape_unprintable(f"{subject}: the {adjective} line {'; '.join(differences)}.")
     if len(added) > MAX_COMPARED_LINES:
         yield f"{subject}: {len(added) - MAX_COMPARED_LINES} more new lines."
     net_removed = len(removed) - len(added)
     if net_removed > 0 and not already_reported:
         yield f"{subject}: {net_removed} line{'s' * (net_removed != 1)} removed."
+
+
+def _format_terms(line: LineFields) -> str:
+    """Format a counted feature line: "5 seats (version 2.0, from 2030-03-01, until 2031-03-01)"."""
+    if "count" not in line:
+        return ""
+    seats = f"{line['count']} {'named ' * ('USER_BASED' in line)}seat{'s' * (line['count'] != '1')}"
+    start = f"from {day}, " if (day := parse_date(line.get("START", ""))) else ""
+    expiry = f"until {line['expiry']}" if "expiry" in line else "permanent"
+    return f"{seats} (version {line['version']}, {start}{expiry})"
 
 
 def _diff_against_closest(

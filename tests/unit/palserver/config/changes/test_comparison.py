@@ -87,6 +87,54 @@ def test_preview_compares_renewal_with_base_order_not_add_on(server):
     )
 
 
+FIRST_ORDER = "FEATURE F {0} 1.0 31-dec-2030 4 ISSUED=1-jan-2029 SUPERSEDE SIGN=0A\n"
+NEXT_YEAR = "(version 2.0, from 2031-01-01, until 2031-12-31)"
+
+
+@pytest.mark.parametrize(
+    "orders, changes",
+    [
+        (
+            ["FEATURE F {0} 2.0 31-dec-2031 6 START=1-jan-2031"],
+            [f"F: a new FEATURE line for 6 seats {NEXT_YEAR}."],
+        ),
+        (
+            ["FEATURE G {0} 2.0 31-dec-2031 1 START=1-jan-2031 ISSUED=1-feb-2030 SUPERSEDE=F"],
+            [f"1 seat {NEXT_YEAR}"],
+        ),
+        (
+            ["FEATURE F {0} 2.0 31-dec-2031 6 START=1-jan-2031 ISSUED=1-feb-2030 SUPERSEDE"],
+            [f"for 6 seats {NEXT_YEAR}, which replaces earlier orders of F."],
+        ),
+        (
+            ["FEATURE F {0} 2.0 permanent 6 START=1-feb-2030 SUPERSEDE"],
+            ["to 6 seats (version 2.0, from 2030-02-01, permanent)."],
+        ),
+        (
+            [
+                "INCREMENT F {0} 1.0 31-dec-2030 1 ISSUED=1-feb-2030",
+                "FEATURE F {0} 2.0 31-dec-2031 6 START=1-jan-2031 BORROW",
+            ],
+            ["to 5 seats", f"for 6 seats {NEXT_YEAR}.", "F: the added line has BORROW."],
+        ),
+    ],
+    ids=["waiting", "other feature", "replacement", "started", "with add-on"],
+)
+def test_preview_describes_renewal_by_seats_version_and_dates(server, orders, changes):
+    text = server.license.read_text().partition("INCREMENT")[0] + FIRST_ORDER.format(server.vendor)
+    server.license.write_text(text)
+    added = "".join(f"{order.format(server.vendor)} SIGN=0B\n" for order in orders)
+    server.start().license.write_text(text + added)
+    lines = preview_changes(server).splitlines()
+    assert len(lines) == len(changes), lines
+    assert all(change in line for change, line in zip(changes, lines, strict=True)), lines
+
+
+def test_preview_reports_issue_date_if_nothing_else_changes(server):
+    server.start().write_license(f"{BASE_TERMS} BORROW=48 DUP_GROUP=U ISSUED=1-feb-2030")
+    assert preview_changes(server) == "F: the new line has ISSUED=1-feb-2030."
+
+
 def test_preview_lists_changes_to_server_and_package_lines(server):
     text = server.license.read_text()
     package = f'PACKAGE S {server.vendor} 1.0 COMPONENTS="A B:1" OPTIONS=SUITE\n'

@@ -58,7 +58,7 @@ def test_new_line_is_compared_with_removed_or_most_similar_line(old, new, ending
 
 @pytest.mark.parametrize(
     "old, new, message",
-    [([], ["SN=1"], "new line"), (["SN=1"], [], "1 line "), (["SN=1", "SN=2"], [], "2 lines")],
+    [([], ["SN=1"], "a new "), (["SN=1"], [], "1 line "), (["SN=1", "SN=2"], [], "2 lines")],
 )
 def test_line_count_change_is_omitted_if_seats_were_already_reported(old, new, message):
     (change,) = describe(old, new)
