@@ -17,3 +17,8 @@ def log_in(page, password=PASSWORD):
 def wait_for_text(page, text):
     """Wait until the page has this text."""
     page.get_by_text(text).first.wait_for()
+
+
+def fits_viewport_width(page):
+    """Return whether the page needs no horizontal scrolling."""
+    return page.locator("html").evaluate("html => html.scrollWidth <= html.clientWidth")
