@@ -8,10 +8,12 @@ from http.client import HTTPConnection
 
 import pytest
 
+from palserver.history.usage_counter import LevelRow
 from tests.support.processes.children import ROOT, WAIT_TIMEOUT_S
 from tests.support.processes.console import set_password
 from tests.support.processes.servers import ServerProcess, new_checkout_id
-from tests.system.browser.helpers import log_in, open_console, wait_for_text
+from tests.support.usage_rows import make_usage, store_usage
+from tests.system.browser.helpers import fits_viewport_width, log_in, open_console, wait_for_text
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(420)]
 
@@ -24,11 +26,6 @@ def server(tmp_path):
     with ServerProcess(tmp_path) as server:
         yield server
     assert "Traceback" not in server.log
-
-
-def fits_viewport_width(page):
-    """Return whether the page needs no horizontal scrolling."""
-    return page.locator("html").evaluate("html => html.scrollWidth <= html.clientWidth")
 
 
 def test_admin_workflow_on_phone_sized_screen(page, server):
@@ -227,18 +224,44 @@ def test_usage_on_phone_opens_at_latest_days_and_hints_at_scrolling(page, server
     chart = page.get_by_role("img", name="Daily peak usage")
     chart.wait_for()
     assert page.get_by_text("Scroll the table").is_hidden()
+    assert page.get_by_text("Scroll the chart").is_hidden()
 
     page.set_viewport_size({"width": 360, "height": 700})
     page.reload()
     box = chart.bounding_box()
     assert box["x"] < 0 < box["x"] + box["width"] <= 360
     assert page.get_by_text("Scroll the table").is_visible()
+    assert page.get_by_text("Scroll the chart").is_visible()
 
     # The levels fit without scrolling, and a screen reader finds their figures in a table.
     box = page.get_by_role("img", name="Hours by seats in use").bounding_box()
     assert 0 < box["x"] < box["x"] + 280 < box["x"] + box["width"] <= 360
     page.get_by_text("By level").click()
     page.get_by_role("columnheader", name="Seats at least").wait_for()
+    assert fits_viewport_width(page)
+
+
+def test_usage_of_large_pool_is_readable_on_phone_without_mouse(page, server):
+    set_password(server)
+    server.start()
+    days = [make_usage(day=day, peak=480 + day, limit=500, found_full=day) for day in (1, 2, 20)]
+    levels = [*range(1, 128), *range(128, 256, 2), *range(256, 501, 4)]
+    store_usage(server.state_dir, *days, *(LevelRow(days[0].day, "F", it, 60) for it in levels))
+    page.set_viewport_size({"width": 360, "height": 700})
+    open_console(page, server, "/console/usage?since=2030-03-01&until=2030-03-31")
+    log_in(page)
+
+    page.get_by_role("columnheader", name="Hours at limit").scroll_into_view_if_needed()
+    assert page.get_by_role("columnheader", name="Peak").first.bounding_box()["x"] < 0
+    assert page.get_by_role("link", name="F", exact=True).bounding_box()["x"] > 0
+
+    for summary in "What the columns mean", "By day", "By level":
+        page.get_by_text(summary, exact=True).press("Enter")
+    headers = set(page.locator("table.totals th.n:visible").all_inner_texts())
+    assert headers == set(page.locator("dt:visible").all_inner_texts())
+    day = page.get_by_role("row", name="2030-03-02").get_by_role("cell").all_inner_texts()
+    assert day == ["2030-03-02", "500", "482", "0.0", "0", "0", "0", "0", "2"]
+    assert page.locator("table.levels tbody tr:visible").count() == 30
     assert fits_viewport_width(page)
 
 

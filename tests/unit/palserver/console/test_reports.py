@@ -92,12 +92,27 @@ def test_usage_page_has_same_demand_and_levels_as_csv(server, admin):
     assert re.search(r"who found it full User [A-Za-z ]+ bob [\d. ]+ 1 (?!ann)", f"{text} ")
 
 
+@pytest.mark.parametrize("peak", [1, 30, 31, 128])
+def test_table_by_level_has_highest_levels_and_sample_of_others(server, admin, peak):
+    day = str(local_day(server.wall_s()))
+    rows = [LevelRow(day, "F", level, 3600) for level in range(1, peak + 1)]
+    store_usage(server.settings.state_dir, *rows)
+
+    text = admin.get_text("/console/usage").partition("Seats at least Hours")[2]
+    hours = {int(level): int(hours) for level, hours in re.findall(r"(\d+) (\d+)\.00", text)}
+    assert len(hours) == min(peak, 30)
+    assert hours.keys() >= {1, *range(peak, 0, -1)[:10]}
+    assert all(hours[level] == peak + 1 - level for level in hours)
+    assert ("The CSV file has all" in text) == (peak > 30)
+    assert admin.get("/console/usage.csv").body.count('"level"') == peak
+
+
 def test_usage_page_marks_figures_that_older_release_did_not_record(server, admin):
     day = str(local_day(server.wall_s()))
     rows = [make_usage(user, is_old=1)._replace(day=day) for user in (ALL_USERS, "ann")]
     store_usage(server.settings.state_dir, *rows)
     body = admin.get("/console/usage").body
-    assert body.count('aria-label="unknown">?') == 4
+    assert body.count('aria-label="unknown">?') == 5
     assert f"An older release recorded usage from {day} to {day}" in body
 
 
