@@ -7,6 +7,7 @@
 - `suite_queue` lets a suite's holder pass those that cannot get the suite.
 - `free_seats` counts the seats that remain after reservations and queued checkouts.
 - `seat_selector` picks the seat indexes, relocating other holders if necessary.
+- `named_seats` gives a named user a seat, and finds the holder who must give way.
 - `borrow_conversion` passes held seats to a checkout that borrows, extends or returns them.
 - `write_planner` turns the result into seat table records.
 - `linger_rules` frees the checked-in seats that would linger while others wait.

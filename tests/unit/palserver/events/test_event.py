@@ -98,6 +98,7 @@ def test_event_detail_includes_cause_position_and_repeat_count(details, expected
         ("IN", "EXPIRED", 0, "return", "renew"),
         ("IN", "EXPIRED", 1_900_000_000, "return", "borrowing period"),
         ("IN", "REMOVED", 1_900_000_000, "return", "administrator"),
+        ("IN", "NO LONGER NAMED", 0, "return", "named user"),
         ("IN", "IDLE", 0, "idle", "TIMEOUT"),
     ],
 )

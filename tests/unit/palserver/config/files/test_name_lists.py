@@ -73,6 +73,7 @@ def test_smaller_license_needs_no_force_and_only_last_name_loses_access(server):
     assert output.count(TOO_MANY) == 1
     assert "Left out: chen." in output
     assert "chen" in output.replace("Left out: chen.", "")  # As a holder who will be denied.
+    assert "`palserver remove --force`" in output
     assert TOO_MANY in server.warnings("options")
     server.checkin("chen")
     assert server.checkout("a", "bob") == 201
@@ -180,3 +181,41 @@ def test_mix_is_explained_and_named_line_is_served_once_floating_one_expires(ser
     assert list_admitted(server) == ["ann"]
     server.advance(2 * DAY_S)
     assert server.checkout("a", "chen") == 201
+
+
+def test_excluded_name_is_not_counted(server, capsys):
+    server.start().options.write_text(f"INCLUDE F USER leo\n{TEAM}EXCLUDEALL USER leo")
+    assert "named" not in reread(server) + lint(server, capsys)
+    assert list_admitted(server) == ["ann", "bob", "chen"]
+
+
+def test_advice_restricts_only_named_seats(server, capsys):
+    server.options.write_text("")
+    assert "`INCLUDE F:USER_BASED=ANY USER name`" in lint(server, capsys)
+
+
+@pytest.mark.parametrize("is_reread", [True, False])
+@pytest.mark.parametrize("kinds", [("10", "2 USER_BASED"), ("2 USER_BASED", "10")])
+def test_change_of_kind_needs_nobody_at_midnight(server, capsys, kinds, is_reread):
+    """The renewal is either installed early, or left on disk for the automatic renewal."""
+    admitted = {"10": ["ann", "bob", "chen", "dee"], "2 USER_BASED": ["ann", "bob"]}
+    current = f"1.0 1-mar-2030 {kinds[0]}"
+    server.write_license(current)
+    server.options.write_text("")
+    server.start().options.write_text("GROUP team ann bob\nINCLUDE F:USER_BASED=ANY GROUP team")
+    output = reread(server)
+    server.write_license(current, f"1.0 1-mar-2031 {kinds[1]} START=2-mar-2030")
+    capsys.readouterr()  # Discard the server's log.
+    output += lint(server, capsys) + (reread(server) if is_reread else "")
+    assert server.options.name not in output
+    assert list_admitted(server) == admitted[kinds[0]]
+    for user in admitted[kinds[0]]:
+        server.checkin(user)
+
+    for seconds in (0, 60, DAY_S, 60):
+        server.advance(seconds)
+        server.run(server.admin.renewal.poll())
+    users = [user for user in admitted["10"] if server.checkout(f"{user}2", user) == 201]
+    assert users == admitted[kinds[1]]
+    assert server.options.name not in reread(server)
+    assert server.warnings("options") == []

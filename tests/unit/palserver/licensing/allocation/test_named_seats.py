@@ -1,0 +1,158 @@
+"""A licensed name gets its seat, and a holder who is no longer licensed gives way."""
+
+from dataclasses import replace
+
+import pytest
+
+from palserver.licensing.tracking import seat_counts
+from palserver.model.matched_text import NOT_NAMED_TITLE
+from tests.support.simulated.dispatcher import DAY_S, DispatcherHarness
+from tests.support.simulated.orders import MultiLicenseDispatcherHarness
+from tests.support.simulated.pools import pool_lines
+
+ONE = "1.0 permanent 1 USER_BASED BORROW"
+TWO = "1.0 permanent 2 USER_BASED BORROW"
+UPGRADE = "2.0 permanent 1 USER_BASED BORROW"
+
+
+class NamedPool(DispatcherHarness):
+    """Serves the feature A on license lines with these ``terms``, to a list of ``names``."""
+
+    def __init__(self, *terms, names):
+        self.lines = pool_lines(*terms)
+        super().__init__(self.lines, f"INCLUDE A USER {names}", ttl_s=9 * DAY_S, grace_s=DAY_S)
+
+    def relist(self, names):
+        """Reread the same license with another list."""
+        self.reread(self.lines, f"INCLUDE A USER {names}")
+
+    def start(self, *users):
+        """Check out a lease for each user, whose name is also its ID."""
+        for user in users:
+            assert self.checkout(user, user) == 201
+
+
+@pytest.mark.parametrize("terms", [[TWO], [ONE, ONE], [f"{TWO} OVERDRAFT=3"]])
+def test_leaver_runs_until_seat_is_needed(terms):
+    pool = NamedPool(*terms, names="leo,ann")
+    pool.start("leo")
+    assert pool.checkout("window", "leo") == 201
+    pool.relist("nia,ann")
+    pool.start("nia")
+    pool.restart()
+    assert pool.renew("leo", "window") == ["leo", "window"]
+
+    pool.start("ann")
+    assert pool.renew("leo", "window", "nia", "ann") == ["nia", "ann"]
+    assert pool.seats_in_use() == {"A": 2}
+    ended = [event.reason for event in pool.usage_events if event.kind == "IN"]
+    assert ended == ["NO LONGER NAMED"] * 2
+
+
+def test_leaver_is_told_cause_and_cannot_reclaim_seat_from_outdated_master():
+    pool = NamedPool(ONE, names="leo")
+    pool.start("leo")
+    pool.relist("nia")
+    pool.start("nia")
+    assert pool.checkout("leo", "leo") == "not-included"
+    assert pool.last_response["title"] == NOT_NAMED_TITLE
+    pool.relist("leo,nia\nEXCLUDEALL USER leo")
+    assert pool.checkout("leo", "leo") == "excluded"
+
+    pool.relist("leo")
+    pool.restart()
+    assert pool.checkout("leo", "leo") == "id-returned"
+    assert pool.renew("nia") == ["nia"]
+
+
+def test_one_holder_gives_way_at_a_time_and_unlisted_one_goes_before_last_names():
+    pool = NamedPool("1.0 permanent 4 USER_BASED", names="bob,cy,leo,dee")
+    pool.start("bob", "cy", "leo", "dee")
+    pool.reread(pool_lines(TWO), "INCLUDE A USER ann,nia,bob,dee,cy")
+    pool.start("ann")
+    assert pool.renew("bob", "cy", "leo", "dee") == ["bob", "cy", "dee"]
+    pool.start("nia")
+    assert pool.renew("bob", "cy", "dee") == ["bob", "dee"]
+
+
+def test_second_application_or_denied_checkout_displaces_nobody():
+    pool = NamedPool(ONE, ONE, names="ann,leo")
+    pool.start("ann", "leo")
+    pool.relist("ann,nia")
+    assert pool.checkout("window", "ann") == 201
+    assert pool.checkout("laptop", "ann@laptop") == "over-max"
+    assert pool.checkout("stranger", "gus") == "not-included"
+    assert pool.renew("leo") == ["leo"]
+
+
+def test_second_floating_seat_gives_way_after_change_of_kind():
+    pool = NamedPool("1.0 permanent 2", names="ann,bob")
+    assert pool.checkout("first") == pool.checkout("second") == 201
+    pool.reread(pool_lines(TWO), "INCLUDE A USER ann,bob")
+    pool.start("bob")
+    assert len(pool.renew("first", "second")) == 1
+
+
+def test_leavers_borrowed_seat_stays_taken_until_it_is_removed():
+    pool = NamedPool(TWO, names="leo,ann")
+    assert pool.checkout("borrowed", "leo", for_s=3600) == 201
+    pool.relist("nia,ann")
+    pool.start("nia")
+    assert pool.checkout("ann", "ann") == "seats-taken"
+    assert "until 2030-01-01T01:00:00.000Z by 'leo'" in pool.last_response["detail"]
+    assert pool.checkout("ann", "ann", queue=True) == 202
+    pool.remove("A", "leo", force=True)
+    assert pool.checkout("ann", "ann", queue=True) == 201
+
+
+def test_lease_gives_way_beside_borrowed_seat():
+    pool = NamedPool(TWO, names="leo,max")
+    assert pool.checkout("borrowed", "leo", for_s=3600) == 201
+    pool.start("max")
+    pool.relist("nia,ann")
+    pool.start("nia")
+    assert pool.renew("max") == []
+    assert pool.checkout("ann", "ann") == "seats-taken"
+
+
+@pytest.mark.parametrize("for_s", [0, 3600])
+def test_only_unlicensed_version_gives_way_on_shared_seat(for_s):
+    pool = NamedPool(UPGRADE, ONE, names="bob,ann")
+    assert pool.checkout("new", "bob", version="2.0") == 201
+    assert pool.checkout("old", "bob", version="1.0") == 201
+    pool.relist("ann,bob")
+    if for_s:
+        assert pool.checkout("borrowed", "bob", version="1.0", for_s=for_s, replaces="old") == 201
+    assert pool.checkout("ann", "ann", version="2.0") == 201
+    assert pool.renew("new") == []
+    assert pool.table.first_seat("borrowed" if for_s else "old")
+
+
+def test_only_first_names_borrow_if_only_some_seats_allow_it():
+    pool = NamedPool("1.0 permanent 1 USER_BASED", ONE, names="ann,bob")
+    assert pool.checkout("1", "bob", for_s=3600) == "not-borrowable"
+    assert "first names" in pool.last_response["detail"]
+    assert pool.checkout("2", "ann", for_s=3600) == 201
+    pool.relist("bob,ann")
+    assert pool.checkout("3", "bob", for_s=3600) == "not-borrowable"
+
+
+def test_nobody_gives_way_before_all_seats_are_counted(monkeypatch):
+    pool = NamedPool(UPGRADE, TWO, names="leo,ann,bob")
+    assert pool.checkout("leo", "leo", version="2.0") == 201
+    pool.start("ann", "bob")
+    monkeypatch.setattr(seat_counts, "COUNT_BATCH_SIZE", 0)
+    pool.relist("ann,nia,bob")
+    assert pool.checkout("new", "ann", version="2.0") == "overloaded"
+
+
+def test_lease_survives_failover_to_master_that_missed_renewal():
+    old, renewal = (f"FEATURE A acme 1.0 1-jan-{year} 2 USER_BASED\n" for year in (2030, 2031))
+    options = "INCLUDE A USER ann,bob"
+    master = MultiLicenseDispatcherHarness([old, renewal], options, ttl_s=9 * DAY_S, grace_s=DAY_S)
+    assert master.checkout("ann", "ann") == master.checkout("bob", "bob") == 201
+    master.reread([old], options)
+    master.config = replace(master.config, triad=("1@a", "1@b", "1@c"))
+    master.restart()
+    master.advance(3 * DAY_S)
+    assert master.renew("ann", "bob") == ["ann", "bob"]
