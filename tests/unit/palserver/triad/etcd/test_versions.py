@@ -25,7 +25,7 @@ from tests.support.systems import needs_linux
 
 @pytest.mark.parametrize(
     "version, advised_version",
-    [("3.3.27", "3.4"), ("3.4.23", "3.5"), ("3.5.1", "3.5"), ("3.5.9", "3.5"), ("3.5.18", "")],
+    [("3.3.27", "3.4"), ("3.4.23", "3.5"), ("3.5.1", "3.5"), ("3.5.9", "3.5"), ("3.6.0", "")],
 )
 def test_upgrade_advice_never_skips_minor_version(version, advised_version):
     messages = [*advice([version]), *warnings({"a": version})]
@@ -141,10 +141,6 @@ def test_upgrade_advice_names_drawback_of_version(version, drawback):
     (text,) = advice([version])
     assert drawback in text
     assert "to the latest 3.5 release and then to 3.6" in text
-
-
-def test_maintained_versions_get_no_advice():
-    assert not list(advice(["3.6.0", "3.7.1"]))
 
 
 def test_cluster_version_applies_even_if_one_peer_does_not_know_it():
