@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import os
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -16,7 +17,14 @@ import pytest
 from fakeserver import FakeTriad
 from tests.support.processes.children import FAST_HEARTBEAT_S
 
-pytestmark = [pytest.mark.real, pytest.mark.long]
+# `make test-openapi` installs it in its own environment, because it requires an older httpx.
+GENERATOR = os.environ.get("OPENAPI_GENERATOR", "")
+
+pytestmark = [
+    pytest.mark.real,
+    pytest.mark.slow,
+    pytest.mark.skipif(not GENERATOR, reason="run `make test-openapi`"),
+]
 
 OPENAPI_PATH = Path(__file__).resolve().parents[3] / "docs" / "reference" / "openapi.yaml"
 PACKAGE = "generated_from_openapi"
@@ -28,8 +36,8 @@ MASTER_ROLES = ("primary", "secondary")
 def generated_package(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Generate a client from the OpenAPI document, and yield its import name."""
     output_dir = tmp_path_factory.mktemp("generated")
-    command = [sys.executable, "-m", "openapi_python_client", "generate"]
-    # The default hooks only format the code, with a ruff that cannot start under Wine.
+    command = [GENERATOR, "generate"]
+    # The default hooks only format the code.
     (output_dir / "config.yaml").write_text("post_hooks: []")
     options = [
         "--config",
