@@ -35,4 +35,4 @@ if [ "$(id -u)" = 0 ]; then
     set -- setpriv --reuid "$account" --regid "$(id -g "$account")" --clear-groups "$@"
 fi
 "$@" make demo
-"$@" make test EACH_PYTHON=1
+"$@" make test EACH_PYTHON=1 SKIPPED_TESTS="${SKIPPED_TESTS:-}"

@@ -89,6 +89,7 @@ install_python() {
                 /d 120000 /f && # a service otherwise has 10 s for its imports
             wineserver --wait
     } </dev/null >"$home/log" 2>&1 || fail "Wine did not start: see $home/log"
+    # conda-forge has no Python 3.15 for Windows, and Wine 8 needs old wheels (see wine.in).
     # micromamba writes the prefix into _tkinter.pyd, and a long one breaks that file.
     micromamba create --yes --quiet --prefix "$python" --platform win-64 \
         --relocate-prefix /Python --override-channels --channel conda-forge python=3.11
