@@ -25,12 +25,6 @@ private_apt update
 private_apt download prometheus
 dpkg -x prometheus_*.deb "$directory/prometheus"
 
-# A subset of Debian's slim image. With an empty status file, apt also downloads all dependencies.
-private_apt -o "Dir::State::status=$work/status" install --download-only --no-install-recommends \
-    dash coreutils libstdc++6 zlib1g
-for package in archives/*.deb; do dpkg -x "$package" "$directory/base"; done
-mkdir -p -m 1777 "$directory/base/tmp"
-
 # Docker needs iptables and an init program. Those of Debian 13 need a newer C library.
 private_apt download iptables libip4tc2 libip6tc2 libxtables12 libnftnl11 tini
 for package in iptables_*.deb lib*.deb tini_*.deb; do dpkg -x "$package" "$directory/docker"; done
@@ -44,6 +38,15 @@ trixie_apt() {
 trixie_apt update
 trixie_apt download docker.io docker-cli docker-buildx docker-compose containerd
 for package in docker*.deb containerd_*.deb; do dpkg -x "$package" "$directory/docker"; done
+
+# A subset of Debian 13's slim image. With an empty status file, apt also downloads all dependencies.
+trixie_apt -o "Dir::State::status=$work/status" install --download-only --no-install-recommends \
+    dash coreutils libstdc++6 zlib1g
+rm -rf "$directory/base"
+for package in archives/*.deb; do dpkg -x "$package" "$directory/base"; done
+mkdir -p -m 1777 "$directory/base/tmp"
+# The package base-files would add these links.
+for name in bin lib lib64; do ln -s "usr/$name" "$directory/base/$name"; done
 
 # Debian 12's versions are too old: its podman-compose ignores mac_address.
 micromamba create -q -y -p "$directory/podman" --override-channels -c conda-forge 'podman>=5.8'
