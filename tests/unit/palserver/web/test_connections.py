@@ -1,6 +1,7 @@
 """HTTP parsing, limits, timeouts and buffered writes on client connections."""
 
 import asyncio
+import dis
 import socket
 from unittest.mock import Mock
 
@@ -15,6 +16,7 @@ from palserver.web.connections import (
     REQUEST_TIMEOUT_S,
     RESPONSE_TIMEOUT_S,
     BufferedTransport,
+    ClientConnection,
 )
 from palserver.wire.codec import MAX_REQUEST_BYTES
 from tests.support.simulated.web_server import (
@@ -23,6 +25,18 @@ from tests.support.simulated.web_server import (
     encode_renewal,
     encode_request,
 )
+
+
+def test_connection_does_not_reuse_attribute_names_of_uvicorn():
+    """A uvicorn release that adds one of our names would read our value as its own."""
+
+    def list_attributes(protocol_class):
+        instructions = dis.get_instructions(protocol_class.__init__)
+        return {step.argval for step in instructions if step.opname == "STORE_ATTR"}
+
+    own_attributes = list_attributes(ClientConnection)
+    assert "timeout_at" in own_attributes
+    assert not own_attributes & list_attributes(ClientConnection.__base__)
 
 
 def test_response_is_discarded_if_connection_setup_was_cancelled():
