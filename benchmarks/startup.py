@@ -63,7 +63,7 @@ with acquire(root, "X"):
     report()
 """
 HELP = """
-from palclient.__main__ import main
+from {package}.__main__ import main
 sys.argv[1:] = ["--help"]
 try:
     main()
@@ -104,7 +104,8 @@ CASES = {
     "node-locked-server": StartupCase("the same, with a server configured", NODE_LOCKED, "1.2"),
     "trial": StartupCase("start on a trial", TRIAL, "1.2", has_server=False),
     "tk": StartupCase("palclient.tk.acquire with a free seat", TK_ACQUIRE, "1.4", has_window=True),
-    "help": StartupCase("palclient --help", HELP, "0.5"),
+    "help": StartupCase("palclient --help", HELP.format(package="palclient"), "0.35"),
+    "server-help": StartupCase("palserver --help", HELP.format(package="palserver"), "0.35"),
 }
 
 

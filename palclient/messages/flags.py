@@ -1,4 +1,4 @@
-"""Detect repeated flags, for which argparse silently keeps only the last value."""
+"""Adjust argparse: detect repeated flags, of which it keeps only the last, and turn off colors."""
 
 from __future__ import annotations
 
@@ -12,6 +12,14 @@ from palclient.messages.secrecy import hide_secrets, register_safe_path
 FILE_METAVARS = frozenset({"FILE", "FILE.csv", "JOURNAL", "PATH", "REPORT", "ZIP"})
 DIRECTORY_METAVARS = frozenset({"DIR"})
 """The metavars of options that take a file or a directory."""
+
+
+def disable_colors(parser: argparse.ArgumentParser) -> None:
+    """Turn off the colors of Python 3.14 and later, before subparsers inherit the setting.
+
+    Their escape codes would end up in JSON errors, and loading them slows down ``--help``.
+    """
+    parser.color = False  # type: ignore[attr-defined]
 
 
 class _ParsedArgument(NamedTuple):

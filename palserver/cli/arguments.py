@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["palclient.errors", "palserver.state_dir.directory", "pathlib"]
+
 import argparse
 import re
 from pathlib import Path

@@ -10,8 +10,6 @@ from palclient.platforms.files import describe_exposed_key
 from palserver.cli.arguments import add_license_argument, parse_path
 from palserver.triad.etcd.member_config import CA_FILE, build_members
 
-SUMMARY = "generate etcd certificates for the three servers in a license"
-
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments."""

@@ -24,8 +24,6 @@ from palserver.triad.etcd.member_config import (
     format_yaml,
 )
 
-SUMMARY = "print the configuration file for this machine's etcd member"
-
 ETCD_TIMEOUT_S = 5.0
 
 _print_stderr = partial(print, file=sys.stderr)

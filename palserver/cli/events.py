@@ -28,8 +28,6 @@ from palserver.model.problems import format_utc
 from palserver.state_dir.admin_channel import ServerNotRunningError, send_command
 from palserver.triad.replication import local_copy
 
-SUMMARY = "list checkouts, check-ins, borrowing, denials with their causes, and admin actions"
-
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the filter and output flags of ``palserver events``."""

@@ -23,8 +23,6 @@ from palserver.state_dir.password import (
     write_password,
 )
 
-SUMMARY = "set the console password, from a prompt or one line of standard input"
-
 _UNCHANGED = "The password is unchanged."
 
 

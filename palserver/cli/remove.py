@@ -13,8 +13,6 @@ from palserver.cli.arguments import add_state_dir_argument, resolve_state_dir
 from palserver.cli.progress import show_progress
 from palserver.state_dir.admin_channel import send_command
 
-SUMMARY = "release a user's seats"
-
 MAX_SUGGESTIONS = 3
 
 _FORCE_ADVICE = (

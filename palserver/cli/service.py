@@ -25,8 +25,6 @@ from palserver.state_dir.directory import SERVICE_STATE_DIR
 if TYPE_CHECKING:
     from palserver.config.files.loader import LoadedConfigFiles
 
-SUMMARY = "print or install a service that runs `palserver run` with these flags"
-
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the service management flags, followed by all flags of ``palserver run``."""

@@ -54,7 +54,7 @@ def send_command(monkeypatch):
     """A mock that responds to the commands in place of a server."""
     mock = Mock()
     for name in ADMIN_COMMANDS:
-        monkeypatch.setattr(cli.COMMANDS[name], "send_command", mock)
+        monkeypatch.setattr(cli.import_commands()[name], "send_command", mock)
     return mock
 
 

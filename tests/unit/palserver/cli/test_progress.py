@@ -29,7 +29,7 @@ def test_slow_command_shows_progress_and_erases_it(monkeypatch, tmp_path, comman
 
     monkeypatch.setattr(sys, "stderr", terminal)
     monkeypatch.setattr(progress, "DELAY_S", 0)
-    monkeypatch.setattr(cli.COMMANDS[arguments[0]], "send_command", wait_for_progress)
+    monkeypatch.setattr(cli.import_commands()[arguments[0]], "send_command", wait_for_progress)
     cli.main([*arguments, "--state-dir", str(tmp_path)])
     *_, line, blanks, message = terminal.getvalue().split("\r")
     assert line.endswith(" s")
