@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from palclient import cli
-from tests.support.license_cli import NODE_LOCKED_LINE, run_license
+from tests.support.license_cli import NODE_LOCKED_LINE, RENEWAL, THIS_TERM, run_license
 
 SAMPLE_SHOW_OUTPUT = """primary    lic1                         0A0027000001         port 27000
 secondary  lic2                         0A0027000002         port first free of 27000 to 27009
@@ -107,3 +107,47 @@ def test_show_prints_trial_length(sign_template, license_command):
 def test_show_prints_start_date_only_if_in_future(license_command, seats, year, note):
     Path("l.dat").write_text(f"FEATURE A acme 1.0 31-dec-2930 {seats} START=1-feb-{year}\n")
     assert f"expires 2930-12-31{note}, host ID" in license_command("show l.dat").out
+
+
+def test_directory_shows_each_feature_over_time(desk, capsys, monkeypatch):
+    desk.issue("--feature PDF=1 --expires 2090-03-31")
+    desk.issue(f"--replace --feature CAD=2 --named-users --borrow 0 {RENEWAL}")
+    monkeypatch.setattr("palclient.cli.license.show.get_today", lambda: THIS_TERM)
+    files = {path: path.read_bytes() for path in desk.directory.iterdir()}
+    capsys.readouterr()
+    exit_code, out, _ = run_license(capsys, "show", ".")
+    assert exit_code == 0
+    assert out.splitlines()[-3:] == [
+        "  CAD from 2090-06-01 to 2090-12-31: 5 seats for version 1.5, borrowing 72 h, sharing UH",
+        "  CAD from 2091-01-01 to 2091-12-31: 2 named users for version 1.5, sharing UH",
+        "  PDF expired on 2090-03-31",
+    ]
+    assert {path: path.read_bytes() for path in desk.directory.iterdir()} == files
+
+
+def test_directory_with_unread_order_is_refused(desk, capsys):
+    desk.issue("--add --feature CAD=2").rename("2.txt")
+    exit_code, _, err = run_license(capsys, "show", ".")
+    assert exit_code == 2
+    assert "2.txt is an order for these servers" in err
+
+
+def test_directory_with_edited_order_is_refused(desk, capsys):
+    path = desk.orders[0]
+    path.write_text(path.read_text("utf-8").replace("31-dec-2090", "31-dec-2099"), "utf-8")
+    exit_code, _, err = run_license(capsys, "show", ".")
+    assert exit_code == 2
+    assert "1.lic, line 5" in err
+
+
+def test_directory_of_trials_is_refused(license_command, capsys):
+    license_command("new trial.lic --key key.pem --feature CAD --trial-days 3")
+    exit_code, _, err = run_license(capsys, "show", ".")
+    assert exit_code == 2
+    assert "has no floating license" in err
+
+
+def test_directory_has_no_json(desk, capsys):
+    with pytest.raises(SystemExit, match="2"):
+        run_license(capsys, "show", str(desk.directory), "--json")
+    assert "--json requires a file" in capsys.readouterr().err
