@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["palclient.messages.secrecy"]  # Only command lines use this module.
+
 import argparse
 import re
 from collections.abc import Iterator
