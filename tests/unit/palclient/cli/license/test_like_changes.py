@@ -85,6 +85,13 @@ def test_lapsed_subscription_does_not_hold_up_perpetual_seats(desk, set_today):
     assert desk.describe(date(2099, 1, 1)) == {"CAD": "6 of 1.5"}
 
 
+def test_replaced_subscription_does_not_hold_up_temporary_seats(desk, set_today):
+    desk.issue("--replace --feature CAD=5 --version 1 --starts 2090-06-01 --expires permanent")
+    set_today(date(2090, 7, 1))
+    desk.issue("--add --feature CAD=1 --expires 2090-07-31")
+    assert desk.describe(date(2090, 7, 31)) == {"CAD": "6 of 1"}
+
+
 @pytest.mark.parametrize("flags", ["", "--feature CAD=5", "--replace --feature CAD=7"])
 def test_order_may_only_rename_servers(desk, flags):
     desk.issue("--add --feature CAD=2")

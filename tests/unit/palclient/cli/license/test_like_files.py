@@ -10,6 +10,7 @@ import pytest
 
 from palclient import cli, read_license_file
 from tests.support.license_cli import FIRST_ORDER, NEXT_TERM, RENEWAL, OrderDesk
+from tests.support.systems import needs_posix
 
 ADD = "--add --feature CAD=1"
 
@@ -83,6 +84,14 @@ def test_order_is_not_written_where_it_would_be_overlooked(capsys, path, like):
     assert write_order(path, like) == 2
     assert "ends in .lic" in capsys.readouterr().err
     assert not Path(path).exists()
+
+
+@needs_posix("symbolic links")
+@pytest.mark.parametrize("link, target", [("site/link", "outbox"), ("link", "site/2090")])
+def test_link_does_not_hide_subdirectory(site, capsys, link, target):
+    Path(link).symlink_to(Path(target).absolute())
+    assert write_order(f"{link}/2.lic", str(site)) == 2
+    assert "would not be read" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
