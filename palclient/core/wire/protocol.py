@@ -191,6 +191,7 @@ class ErrorReply(NamedTuple):
     total: int | None = None
     queued: int = 0
     may_have_acted: bool = False
+    host: str = ""  # The computer that has a named user's seat.
 
     @property
     def description(self) -> str:
@@ -590,6 +591,7 @@ def _read_problem(sender: NodeInfo, body: Mapping[str, Any], status: int) -> Err
         total=read_optional(body, "total", read_int),
         queued=_read_queued_count(body),
         may_have_acted=body.get("may_have_acted") is True,
+        host=read_printable(body, "host", ""),
     )
 
 

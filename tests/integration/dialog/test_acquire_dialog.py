@@ -315,9 +315,10 @@ def test_unlisted_user_is_told_to_ask_for_place_on_list(open_dialog, server):
 def test_named_user_is_told_that_other_computer_has_seat(open_dialog, server):
     server.write_license(F="permanent 2 USER_BASED")
     server.options_file.write_text(f'INCLUDE F USER "{getpass.getuser()}"\n')
-    server.start().checkout(user=getpass.getuser())
+    server.start().checkout(user=getpass.getuser(), host="{desk}.lan")
     page = wait_for_page(open_dialog(servers=server.servername), PageKind.QUEUED, "number 1 of 1")
     assert "in use on another computer" in page.text
+    assert page.text.endswith("The computer that has it is {desk}.lan.")
 
 
 def test_expired_trial_is_replaced_only_by_valid_license_file(open_dialog, local_license, tmp_path):
