@@ -5,7 +5,7 @@ import io
 import statistics
 import tempfile
 import time
-from contextlib import redirect_stderr
+from contextlib import ExitStack, redirect_stderr
 from pathlib import Path
 
 from benchmarks.pairs import ValueRow
@@ -16,6 +16,7 @@ LINES = 400
 HOLDERS = 100
 CHECKOUTS = 100
 NAMED_USERS = 5_000
+NAMED_BATCH = 10
 
 # Label: (options rules for each user, licensed seats per user). "#" is the user's number.
 CASES = {
@@ -60,31 +61,39 @@ def measure_scaling(rounds):
 
 def measure_named_users(rounds):
     """Compare the CPU time of named users' checkouts with that of floating seats without rules."""
-    with redirect_stderr(io.StringIO()):
-        pairs = [_measure_kinds() for _ in range(min(rounds, 5))]
-    ratio = statistics.median(named / floating for floating, named in pairs)
-    label = f"checkout with {NAMED_USERS:,} named users, relative to a floating one"
-    return [ValueRow(label=label, value=round(ratio, 2), unit="x", target="1.5")]
+    rows = []
+    for lines, place in ((1, "one line"), (5, "five lines")):
+        with redirect_stderr(io.StringIO()):
+            pairs = [_measure_kinds(lines) for _ in range(min(rounds, 5))]
+        ratio = statistics.median(named / floating for floating, named in pairs)
+        label = f"checkout with {NAMED_USERS:,} named users on {place}, relative to a floating one"
+        rows.append(ValueRow(label=label, value=round(ratio, 2), unit="x", target="1.5"))
+    return rows
 
 
-def _measure_kinds():
+def _measure_kinds(lines):
     """Return the CPU time in which all users fill a floating pool, and a named one.
 
     Each user is new to the server's caches. The two take turns, so that other load affects both.
+    Each pool has this many license ``lines``, which expire in different years.
     """
     users = [f"u{number:06}" for number in range(NAMED_USERS)]
-    terms = f"1.0 permanent {NAMED_USERS}"
+    terms = [f"1.0 1-jan-{2040 + number} {NAMED_USERS // lines}" for number in range(lines)]
     with (
         tempfile.TemporaryDirectory() as directory,
-        SimulatedServer(Path(directory, "floating"), terms) as floating,
-        SimulatedServer(Path(directory, "named"), f"{terms} USER_BASED") as named,
+        SimulatedServer(Path(directory, "floating"), *terms) as floating,
+        SimulatedServer(Path(directory, "named"), *(f"{x} USER_BASED" for x in terms)) as named,
+        ExitStack() as stack,
     ):
         named.options.write_text("".join(f"INCLUDE F USER {user}\n" for user in users))
         cpu_s = {floating.start(): 0.0, named.start(): 0.0}
-        for first in range(0, NAMED_USERS, CHECKOUTS):
+        # A full collection scans both servers' objects, but would be charged to only one of them.
+        gc.disable()
+        stack.callback(gc.enable)
+        for first in range(0, NAMED_USERS, NAMED_BATCH):
             for site in cpu_s:
                 started_at = time.process_time()
-                for user in users[first : first + CHECKOUTS]:
+                for user in users[first : first + NAMED_BATCH]:
                     assert site.checkout(user, user) == 201
                 cpu_s[site] += time.process_time() - started_at
         return cpu_s[floating], cpu_s[named]
