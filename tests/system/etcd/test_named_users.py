@@ -1,11 +1,19 @@
-"""Named users on a real triad with a signed license."""
+"""Named users on a real triad."""
 
 import subprocess
+
+import pytest
 
 from palclient.issuing import Feature, Server, issue_license
 from tests.support.etcd.signed_triad import PUBLISHER_KEY
 from tests.support.etcd.triad import TRIAD_TIMEOUT_S
-from tests.support.releases import LATEST_RELEASE, release_source
+from tests.support.processes.children import wait_until
+from tests.support.processes.released_servers import (
+    install_version,
+    run_admin_command,
+    versioned_triad,
+)
+from tests.support.releases import CURRENT_SOURCE, LATEST_RELEASE, release_source
 
 
 def test_released_application_keeps_its_named_seat_through_failover(signed_triad):
@@ -33,3 +41,33 @@ def test_released_application_keeps_its_named_seat_through_failover(signed_triad
         finally:
             application.kill()
     assert application.returncode == 0
+
+
+@pytest.mark.parametrize("is_mixed", [False, True], ids=["current standbys", "released standbys"])
+def test_successor_keeps_seat_when_master_with_outdated_list_takes_over(tmp_path, is_mixed):
+    standby_source = release_source(LATEST_RELEASE) if is_mixed else CURRENT_SOURCE
+    with versioned_triad(tmp_path, standby_source) as triad:
+        install_version(CURRENT_SOURCE, triad.primary)
+        triad.write_license("PRIMARY_IS_MASTER", F="permanent 2 USER_BASED")
+        options_name = f"{triad.vendor}.opt"
+        for node in triad.nodes:
+            (node.directory / options_name).write_text("INCLUDE F USER ann,leo\n")
+        triad.start()
+        wait_until(
+            lambda: triad.wait_until_serving() is triad.primary,
+            "the primary is master",
+            TRIAD_TIMEOUT_S,
+        )
+        colleague, leaver = (triad.checkout(user=user).body["id"] for user in ("ann", "leo"))
+
+        (triad.primary.directory / options_name).write_text("INCLUDE F USER ann,nia\n")
+        run_admin_command(triad.primary, "reread")
+        assert triad.renews(leaver)
+        successor = triad.checkout(user="nia").body["id"]
+        assert triad.checkout(leaver, user="leo").problem == "not-included"
+
+        triad.primary.kill()
+        assert triad.checkout(leaver, user="leo").problem == "id-returned"
+        assert triad.renews(successor)
+        assert triad.renews(colleague)
+        assert triad.pool()["in_use"] == 2
