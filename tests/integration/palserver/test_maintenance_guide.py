@@ -102,7 +102,7 @@ def test_documented_backup_restores_borrowed_seat(server):
     assert server.start().pool()["in_use"] == 1
 
 
-def test_documented_list_admits_named_users_and_keeps_leavers_seat(server):
+def test_documented_list_admits_named_users_and_successor(server):
     code_blocks = blocks(ROOT / "docs/howto/server-maintenance.md")
     rules = next(block.text for block in code_blocks if "CAD_NAMED" in block.text)
     server.write_license(CAD_NAMED="permanent 3 USER_BASED")
@@ -116,6 +116,5 @@ def test_documented_list_admits_named_users_and_keeps_leavers_seat(server):
     reread = server.run_command("reread")
     assert reread.returncode == 0
     assert "bob" in reread.stdout + reread.stderr
-    assert server.checkout(feature="CAD_NAMED", user="dee").problem == "seats-taken"
-    assert server.run_command("remove", "CAD_NAMED", "bob").returncode == 0
     assert server.checkout(feature="CAD_NAMED", user="dee").status == 201
+    assert server.pool("CAD_NAMED")["in_use"] == 3
