@@ -147,7 +147,9 @@ def test_nobody_gives_way_before_all_seats_are_counted(monkeypatch):
 
 
 def test_lease_survives_failover_to_master_that_missed_renewal():
-    old, renewal = (f"FEATURE A acme 1.0 1-jan-{year} 2 USER_BASED\n" for year in (2030, 2031))
+    """Only the old order allows borrowing, so both are served until it expires."""
+    old = "FEATURE A acme 1.0 1-jan-2030 2 USER_BASED BORROW\n"
+    renewal = "FEATURE A acme 1.0 1-jan-2031 2 USER_BASED\n"
     options = "INCLUDE A USER ann,bob"
     master = MultiLicenseDispatcherHarness([old, renewal], options, ttl_s=9 * DAY_S, grace_s=DAY_S)
     assert master.checkout("ann", "ann") == master.checkout("bob", "bob") == 201

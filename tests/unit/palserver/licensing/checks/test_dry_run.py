@@ -102,7 +102,8 @@ def test_prediction_matches_a_master_that_receives_the_same_checkouts(seed):
                 expected.append((key, result, new.last_response["detail"]))
         config = replace(new.config, options=read_options_file(options.encode()))
         denials = preview_denials(config, old.table.held_checkouts(), START_S)
-        assert [(key, *denial[1:]) for key, denial in denials.items()] == expected, (lines, options)
+        predicted = [(key, denial.reason, denial.detail) for key, denial in denials.items()]
+        assert predicted == expected, (lines, options)
 
 
 @pytest.mark.parametrize(
