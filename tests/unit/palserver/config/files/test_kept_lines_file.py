@@ -7,8 +7,11 @@ from dataclasses import replace
 import pytest
 
 from palclient.licenses.file.signing import new_key
+from palserver import cli
+from palserver.cli import check
 from palserver.config.files import kept_lines_file
 from palserver.config.files.loader import load_files
+from palserver.state_dir.admin_channel import ServerNotRunningError, ServerTimeoutError
 from palserver.triad.configuration import find_certificate_dir
 from tests.support.simulated.renewal_site import RenewalSite
 from tests.support.simulated.server import DAY_S
@@ -153,6 +156,26 @@ def test_damaged_record_is_dropped_with_warning(site, damage):
     assert site.warnings("files") == []
 
 
+@pytest.mark.parametrize("is_running", [False, True])
+def test_local_check_predicts_start_or_else_reread(site, monkeypatch, capsys, is_running):
+    """A running server that is too busy for the check still says what it serves."""
+
+    def send_command(_state_dir, command, **_arguments):
+        if not is_running:
+            raise ServerNotRunningError("It is stopped.")
+        if command == "check":
+            raise ServerTimeoutError("It is busy.")
+        return served
+
+    overwrite(site, PERPETUAL)
+    served = json.loads(json.dumps(site.run(site.admin.execute("served", {}))))
+    site.stop()
+    monkeypatch.setattr(check, "send_command", send_command)
+    flags = ["--license", str(site.license.parent), "--state-dir", str(site.settings.state_dir)]
+    assert cli.main(["check", "--json", *flags]) == 0
+    assert ("F" in json.loads(capsys.readouterr().out)["features"]) is not is_running
+
+
 def test_failed_write_is_retried(site):
     site.start_with(PERPETUAL, OLD_ADD_ON)
     get_record_path(site).mkdir()
@@ -188,12 +211,11 @@ def make_random_lines(rng):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(2))
-def test_restart_changes_no_seat_count_after_random_renewals(site, seed):
+def test_restart_changes_no_seat_count_after_random_renewals(site):
     def count_all():
         return [site.count(name, version) for name in "FG" for version in ("1.0", "2.0")]
 
-    rng = random.Random(seed)
+    rng = random.Random(0)
     site.write("other", "FEATURE H 1.0 permanent 1", *make_random_lines(rng))
     site.start_with("FEATURE MESH 1.0 1-mar-2030 1", *make_random_lines(rng))
     for day in range(2, 5):

@@ -1,5 +1,7 @@
 """What a server says about a list of named users that is empty or too long."""
 
+import re
+
 import pytest
 
 from palclient import cli
@@ -219,3 +221,25 @@ def test_change_of_kind_needs_nobody_at_midnight(server, capsys, kinds, is_rerea
     assert users == admitted[kinds[1]]
     assert server.options.name not in reread(server)
     assert server.warnings("options") == []
+
+
+@pytest.mark.parametrize(
+    "kind, current, terms, limit",
+    [
+        ("INCREMENT", "permanent 1 USER_BASED", "", None),
+        ("FEATURE", "permanent 1 USER_BASED", "", 2),
+        ("INCREMENT", "31-may-2030 1 USER_BASED", "", 2),
+        ("INCREMENT", "permanent 1 USER_BASED", "SUPERSEDE", 2),
+        ("INCREMENT", "permanent 1 USER_BASED PLATFORMS=x64", "", 2),
+        ("FEATURE", "permanent 1", "", None),
+    ],
+    ids=["added", "overlapping", "expired", "superseded", "unserved", "floating"],
+)
+def test_waiting_order_is_counted_with_lines_of_its_first_day(
+    server, capsys, *, kind, current, terms, limit
+):
+    server.write_license(f"1.0 {current}", f"1.0 permanent 2 USER_BASED START=1-jun-2030 {terms}")
+    server.license.write_text(server.license.read_text().replace("INCREMENT", kind))
+    output = lint(server, capsys)
+    limits = re.findall(r"the limit is (\d+) for the order that starts", output)
+    assert limits == ([str(limit)] if limit else [])
