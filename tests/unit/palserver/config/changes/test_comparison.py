@@ -183,7 +183,10 @@ def server_with_holders(server):
     "rule, message",
     [
         ("INCLUDE F USER ann", "3 current holders of F would be denied at the next checkout: bob@"),
-        ("EXCLUDE F USER ann", "2 current holders of F"),
+        (
+            "EXCLUDE F USER ann",
+            "1 current holder of F would be denied at the next checkout: ann@pc.",
+        ),
         ("MAX 3 F HOST pc", "1 current holder of F would be denied at the next checkout: dee@pc."),
         ("RESERVE 2 F USER eve", ": cy@pc, dee@pc."),
         ("EXCLUDE_BORROW F USER dee", "dee@pc would see: Line 1 of the options file excludes"),
