@@ -160,7 +160,8 @@ def _format_terms(line: LineFields) -> str:
     """Format a counted feature line: "5 seats (version 2.0, from 2030-03-01, until 2031-03-01)"."""
     if "count" not in line:
         return ""
-    seats = f"{line['count']} {'named ' * ('USER_BASED' in line)}seat{'s' * (line['count'] != '1')}"
+    kind = "named seat" if line.get("USER_BASED") == "" else "seat"
+    seats = f"{line['count']} {kind}{'s' * (line['count'] != '1')}"
     start = f"from {day}, " if (day := parse_date(line.get("START", ""))) else ""
     expiry = f"until {line['expiry']}" if "expiry" in line else "permanent"
     return f"{seats} (version {line['version']}, {start}{expiry})"

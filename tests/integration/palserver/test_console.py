@@ -83,6 +83,22 @@ def test_overview_and_status_list_overlapping_orders_separately(server, capsys):
     assert f"F: 0 of 10 in use\n  {orders}\n" in capsys.readouterr().out
 
 
+def test_status_says_named_but_shows_no_idle_name(server, capsys):
+    server.write_license(F="permanent 2 USER_BASED", G="permanent 1")
+    server.options_file.write_text("GROUP team ann idris olga\nINCLUDE F GROUP team\n")
+    server.start().checkout(user="ann")
+    command = ["status", "--usage", "--timeout=30", "--servers", server.servername]
+
+    cli.main(command)
+    text = "".join(capsys.readouterr())
+    assert "F: 1 of 2 in use (named users)\n" in text
+    assert "G: 0 of 1 in use\n" in text
+    cli.main([*command, "--json"])
+    document = capsys.readouterr().out
+    assert document.count('"named": true') == 1
+    assert not re.search("idris|olga", text + document + ConsoleClient(server).get().body)
+
+
 def test_overview_shows_private_details_only_after_login(server, admin):
     server.write_license(F="permanent 3 DUP_GROUP=U")
     server.start("--trusted-proxy", "127.0.0.1")

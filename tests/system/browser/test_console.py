@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from http.client import HTTPConnection
@@ -263,6 +264,47 @@ def test_usage_of_large_pool_is_readable_on_phone_without_mouse(page, server):
     assert day == ["2030-03-02", "500", "482", "0.0", "0", "0", "0", "0", "2"]
     assert page.locator("table.levels tbody tr:visible").count() == 30
     assert fits_viewport_width(page)
+
+
+def test_administrator_replaces_named_user_on_phone(page, server):
+    server.write_license(F="permanent 3 USER_BASED BORROW", G="permanent 1")
+    options = server.license_file.with_name(f"{server.vendor}.opt")
+    options.write_text("GROUP team leo lou ann\nINCLUDE F GROUP team\n")
+    set_password(server)
+    server.start("--ttl", "3600")
+    for user in "leo", "leo", "ann":
+        server.checkout(user=user)
+    server.checkout(user="lou", for_s=3600)
+    page.set_viewport_size({"width": 360, "height": 700})
+
+    options.write_text("GROUP team ann nia idris olga\nINCLUDE F GROUP team\n")
+    open_console(page, server, "/console/reread")
+    log_in(page)
+    wait_for_text(page, "F: 3 named seats")
+    wait_for_text(page, "2 current holders of F")
+    page.get_by_label("Reread despite").check()
+    page.get_by_role("button", name="Reread now").click()
+    page.get_by_role("link", name="Back to the overview").click()
+    for row in "leo pc7 .* no longer listed", "ann pc7 .* held", "nia not in use", "olga left out":
+        page.get_by_role("row", name=re.compile(row)).first.wait_for()
+    assert page.locator("#seats .scroll").evaluate("box => box.scrollWidth <= box.clientWidth")
+
+    page.get_by_role("link", name="Free the seat of leo").first.click()
+    wait_for_text(page, "Free this seat?")
+    page.get_by_role("button", name="Free the seat").click()
+    wait_for_text(page, "Released 1 seat of F")
+
+    # lou's borrowed seat is the last one.
+    assert server.checkout(user="nia").status == 201
+    assert server.checkout(user="idris", queue=True).status == 202
+    page.get_by_role("link", name="Overview", exact=True).click()
+    page.get_by_role("row", name=re.compile(r"idris .* by 'lou'")).wait_for()
+
+    page.get_by_role("link", name="Usage").click()
+    assert page.get_by_role("row", name=re.compile("^F ")).inner_text().split()[-1] == "4"
+    page.get_by_role("button", name="Log out").click()
+    wait_for_text(page, "3 of 3 named")
+    assert "olga" not in page.content()
 
 
 def test_reloaded_result_is_unchanged_and_frees_nothing_more(page, server):
