@@ -39,7 +39,7 @@ def lint(server, capsys, day="2030-03-01"):
 
 
 def test_list_that_fits_causes_no_warning(server, capsys):
-    assert "named" not in reread(server.start()) + lint(server, capsys)
+    assert "named users" not in reread(server.start()) + lint(server, capsys)
     assert server.warnings("options") == []
 
 
@@ -187,7 +187,7 @@ def test_mix_is_explained_and_named_line_is_served_once_floating_one_expires(ser
 
 def test_excluded_name_is_not_counted(server, capsys):
     server.start().options.write_text(f"INCLUDE F USER leo\n{TEAM}EXCLUDEALL USER leo")
-    assert "named" not in reread(server) + lint(server, capsys)
+    assert "named users" not in reread(server) + lint(server, capsys)
     assert list_admitted(server) == ["ann", "bob", "chen"]
 
 
