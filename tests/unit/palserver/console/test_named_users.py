@@ -38,7 +38,8 @@ def site(server):
     return server
 
 
-def test_administrator_sees_each_name_and_unlisted_holder(site, admin):
+@pytest.mark.usefixtures("site")
+def test_administrator_sees_each_name_and_unlisted_holder(admin):
     rows = read_rows(admin)
     assert list(rows) == ["leo", "Ann", "bob", "idris", "olga"]
     assert rows["leo"].endswith("held no longer listed Free")
@@ -54,7 +55,8 @@ def test_administrator_sees_each_name_and_unlisted_holder(site, admin):
     "query, users",
     [("left out", ["olga"]), ("not in use", ["bob", "idris"]), ("no longer listed", ["leo"])],
 )
-def test_names_can_be_searched_by_status(site, admin, make_browser, query, users):
+@pytest.mark.usefixtures("site")
+def test_names_can_be_searched_by_status(admin, make_browser, query, users):
     assert list(read_rows(admin, q=query)) == users
     assert read_rows(make_browser(), q=query) == {}
 
@@ -69,7 +71,8 @@ def test_visitor_sees_no_idle_name(site, admin, make_browser, query):
     assert not re.search("bob|idris|olga|not in use|no longer listed", public)
 
 
-def test_visitor_sees_that_feature_is_named(site, make_browser):
+@pytest.mark.usefixtures("site")
+def test_visitor_sees_that_feature_is_named(make_browser):
     text = make_browser().get_text()
     assert "2 of 3 named seats in use" in text
     assert "F 1.0 3 named permanent" in text
