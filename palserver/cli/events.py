@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from palclient.errors import ConfigError
+from palclient.text.decoding import decode_system_name
 from palclient.text.excerpt import escape_as_word, escape_unprintable
 from palserver.cli.arguments import add_state_dir_argument, resolve_state_dir
 from palserver.cli.progress import show_progress
@@ -32,7 +33,7 @@ from palserver.triad.replication import local_copy
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the filter and output flags of ``palserver events``."""
     add = parser.add_argument
-    add("--user", default="", help="filter by user")
+    add("--user", type=decode_system_name, default="", help="filter by user")
     add("--feature", default="", help="filter by feature")
     add("--denied", action="store_true", help="show only denials")
     add("--since", metavar="TIME", type=_parse_time, default=0, help=f"start time: {TIME_FORMATS}")

@@ -8,6 +8,7 @@ import sys
 from functools import partial
 
 from palclient.errors import PalError
+from palclient.text.decoding import decode_system_name
 from palclient.text.excerpt import escape_as_word, escape_unprintable
 from palserver.cli.arguments import add_state_dir_argument, resolve_state_dir
 from palserver.cli.progress import show_progress
@@ -23,8 +24,9 @@ _FORCE_ADVICE = (
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the arguments."""
     parser.add_argument("feature", metavar="FEATURE", help="feature name")
-    parser.add_argument("user", metavar="USER", help="user name, or USER@HOST")
-    parser.add_argument("host", metavar="HOST", nargs="?", help="host name (default: all hosts)")
+    add_name = partial(parser.add_argument, type=decode_system_name)
+    add_name("user", metavar="USER", help="user name, or USER@HOST")
+    add_name("host", metavar="HOST", nargs="?", help="host name (default: all hosts)")
     parser.add_argument("--force", action="store_true", help="also release borrowed seats")
     add_state_dir_argument(parser)
     parser.add_argument("--json", action="store_true", help="print the result as JSON")

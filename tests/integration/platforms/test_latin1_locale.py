@@ -55,6 +55,18 @@ print(ascii(get_process_holder().user))
     assert run_python(program, latin1_environment | {"USER": name}) == ascii("jörg")
 
 
+def test_names_that_an_administrator_types_arrive_whole(latin1_environment):
+    program = r"""
+import os
+from palserver.cli import build_parser
+user, host = os.fsdecode(b"j\xf6rg"), os.fsdecode(b"b\xfcro")
+remove = build_parser().parse_args(["remove", "X", user, host])
+events = build_parser().parse_args(["events", "--user", user])
+print(ascii([remove.user, remove.host, events.user]))
+"""
+    assert run_python(program, latin1_environment) == ascii(["jörg", "büro", "jörg"])
+
+
 @pytest.mark.parametrize(
     "command, call",
     [
