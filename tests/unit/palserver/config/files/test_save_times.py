@@ -6,8 +6,10 @@ import time
 import pytest
 
 from palserver import clock
-from palserver.config.files.loader import reload_licenses
+from palserver.config.files.loader import drop_saved_rules, reload_licenses
+from palserver.config.files.options_tracker import OPTIONS_TRACKER_FILE, OptionsFileTracker
 from tests.support.simulated.server import DAY_S
+from tests.support.systems import needs_posix
 
 ACCESS_KEY = "k7Qw2Zr9Lm4Xv8Bn3Tc6Hy1Jd5Fs0PgA\n"
 
@@ -46,3 +48,23 @@ def test_automatic_renewal_changes_only_time_of_licenses(config_dir, now_s):
     date_file(options, now_s - 1)
     saved_s = reload_licenses(files, now_s).saved_s
     assert saved_s == {"licenses": now_s - 1, "options": now_s - 9, "keys": 0}
+
+
+@needs_posix("symbolic links")
+def test_link_that_is_switched_to_older_file_counts_as_saved(config_dir, now_s):
+    link = config_dir.path / "acme.opt"
+    link.symlink_to(date_file(config_dir.write("prepared", "# No rules.\n"), now_s - 9))
+    os.utime(link, (now_s - 1, now_s - 1), follow_symlinks=False)
+    assert config_dir.load().saved_s["options"] == now_s - 1
+
+
+@pytest.mark.parametrize("text", ["", "EXCLUD F USER leaver\n"], ids=["emptied", "invalid"])
+def test_saved_rules_count_instead_of_unusable_options_file(config_dir, now_s, text):
+    path = config_dir.write("acme.opt", "EXCLUDE F USER ann\n")
+    OptionsFileTracker(config_dir.state_dir).record(str(path), config_dir.load().options)
+    date_file(config_dir.state_dir / OPTIONS_TRACKER_FILE, now_s - 9)
+    date_file(config_dir.write("acme.opt", text), now_s - 1)
+    files = config_dir.load()
+    assert files.saved_s["options"] == now_s - 9
+    if not text:
+        assert drop_saved_rules(files).saved_s["options"] == now_s - 1
