@@ -49,6 +49,16 @@ def read_host_name() -> str:
     return socket.gethostname()
 
 
+def decode_system_name(text: str) -> str:
+    """Repair a name from the command line or the system, which Python 3.15 reads as UTF-8."""
+    if sys.platform != "win32" and any("\udc80" <= char <= "\udcff" for char in text):
+        import locale
+
+        with suppress(UnicodeError, LookupError):
+            return os.fsencode(text).decode(locale.getencoding())
+    return text
+
+
 def read_user_id() -> str:
     """Return the current user's numeric ID, or the user name on Windows."""
     if sys.platform == "win32":

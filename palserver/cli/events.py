@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from palclient.errors import ConfigError
-from palclient.text.decoding import decode_system_name
+from palclient.platforms.machine import decode_system_name
 from palclient.text.excerpt import escape_as_word, escape_unprintable
 from palserver.cli.arguments import add_state_dir_argument, resolve_state_dir
 from palserver.cli.progress import show_progress

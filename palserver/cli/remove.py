@@ -8,7 +8,7 @@ import sys
 from functools import partial
 
 from palclient.errors import PalError
-from palclient.text.decoding import decode_system_name
+from palclient.platforms.machine import decode_system_name
 from palclient.text.excerpt import escape_as_word, escape_unprintable
 from palserver.cli.arguments import add_state_dir_argument, resolve_state_dir
 from palserver.cli.progress import show_progress
