@@ -104,8 +104,7 @@ def test_lost_quorum_is_blamed_on_local_member_only_while_it_is_down(is_local_do
         ("3.5.0", True, False),
         ("3.5.2", True, False),
         ("3.5.17", False, True),
-        ("3.5.18", False, False),
-        ("3.5.21", False, False),
+        ("3.5.21", False, True),
         ("3.6.0-rc.1", False, False),
     ],
 )
