@@ -25,11 +25,13 @@ def set_today(monkeypatch):
         ("--feature CAD=2", "To sell more, pass --add"),
         ("--feature CAD=9 --expires 2090-12-31", "To sell more, pass --add"),
         ("--feature CAD=2 --feature CAM=1", "To sell more, pass --add"),
+        ("--feature CAD=2 --vendor-string 'Order 77'", "To sell more, pass --add"),
         (f"--feature CAD=2 {NEW_NAMES}", "To sell more, pass --add"),
         ("--feature CAD=5 --servers 27001@a,27001@B,27001@[::1]", "To sell more, pass --add"),
         ("--replace --feature CAD=5", "pass a later --expires"),
         ("--add --feature N=5 --expires 2020-01-01", "would grant no seats"),
-        ("--replace --feature CAD=5 --feature N=1 --version 1", "CAD and N separately"),
+        ("--add --feature CAD=2 --expires 2020-01-01", "would grant no seats"),
+        ("--replace --feature CAD=5 --feature N=1 --version 1", "Order CAD separately"),
         ("--replace --feature CAD=5 --feature PDF=1 --named-users", "CAD and PDF separately"),
         (f"--replace --feature CAD=9 {NEW_MACHINES}", "first move all orders"),
         (f"--add --feature CAD=9 --feature PDF=9 {NEW_MACHINES}", "First move all orders"),
@@ -53,7 +55,22 @@ def test_named_feature_does_not_change_kind_of_renewed_ones(desk, capsys, set_to
     set_today(today)
     error = desk.refuse(capsys, f"--feature CAD=5 --feature N=3 --named-users {flags}")
     assert "--named-users applies to every feature, and so to CAD from" in error
-    assert "Order CAD and N separately" in error
+    assert "Order CAD separately, and omit the option" in error
+
+
+def test_refusal_sets_apart_all_features_that_would_become_named(desk, capsys):
+    desk.issue("--feature PDF=1")
+    renewed = f"--feature CAD=5 --feature PDF=1 {RENEWAL}"
+    error = desk.refuse(capsys, f"{renewed} --feature N=3 --named-users")
+    assert "Order CAD and PDF separately, and omit the option" in error
+    desk.issue(renewed)
+    desk.issue(f"--feature N=3 --named-users {RENEWAL}")
+    assert desk.count_seats(NEXT_TERM) == {"CAD": 5, "PDF": 1, "N": 3}
+
+
+def test_replacement_may_change_only_vendor_string(desk):
+    order = desk.issue("--replace --feature CAD=5 --vendor-string 'New Name Ltd'")
+    assert read_license_file(order).features[0].attribute("VENDOR_STRING") == "New Name Ltd"
 
 
 @pytest.mark.parametrize("days_late", [-20, 0, 20])

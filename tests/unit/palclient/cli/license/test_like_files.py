@@ -52,6 +52,17 @@ def test_order_that_is_not_read_is_named(desk, capsys, name):
     assert f"{Path(name)} is an order for these servers" in error
 
 
+@needs_posix("symbolic links")
+@pytest.mark.parametrize("name, like", [("2.lic", "site/1.lic"), ("2090/2.LIC", "site")])
+def test_unreadable_order_is_named(site, capsys, name, like):
+    """Root may read any file, so broken links stand in for files without permission."""
+    (site / "invoice.pdf").symlink_to("offline")
+    assert write_order("outbox/1.lic", like) == 0
+    (site / name).symlink_to("offline")
+    assert write_order("outbox/2.lic", like) == 2
+    assert f"{site / name} may be an order" in capsys.readouterr().err
+
+
 def test_order_for_other_servers_is_rejected(desk, capsys):
     desk.sign("FEATURE CAD acme 1 permanent 1")
     assert "This file is for other servers" in desk.refuse(capsys, ADD)
