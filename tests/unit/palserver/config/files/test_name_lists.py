@@ -191,6 +191,12 @@ def test_excluded_name_is_not_counted(server, capsys):
     assert list_admitted(server) == ["ann", "bob", "chen"]
 
 
+def test_qualifier_for_named_seats_ignores_case(server):
+    server.start().options.write_text("include f:user_based=any user ann,bob,chen")
+    assert server.options.name not in reread(server)
+    assert list_admitted(server) == ["ann", "bob", "chen"]
+
+
 def test_advice_restricts_only_named_seats(server, capsys):
     server.options.write_text("")
     assert "`INCLUDE F:USER_BASED=ANY USER name`" in lint(server, capsys)

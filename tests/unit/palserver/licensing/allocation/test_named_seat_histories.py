@@ -213,7 +213,7 @@ class NamedSite:
         assert bool(ended) == bool(full_versions)
         assert len({app.user for app in ended.values()}) <= len(full_versions)
         assert not any(app.borrowed_until for app in ended.values())
-        assert not (ended and all(map(self.is_licensed, ended.values())))
+        assert not any(map(self.is_licensed, ended.values()))
         self.displaced |= ended
         self.outcomes["displaced"] += bool(ended)
 

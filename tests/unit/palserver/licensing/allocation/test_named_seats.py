@@ -128,6 +128,38 @@ def test_only_unlicensed_version_gives_way_on_shared_seat(for_s):
     assert pool.table.first_seat("borrowed" if for_s else "old")
 
 
+@pytest.mark.parametrize(
+    "names, running", [("ann,bob,cy", ["old", "cy"]), ("ann,leo,nia", ["leo", "cy"])]
+)
+def test_licensed_version_never_gives_way_in_full_pool(names, running):
+    """Bob loses version 2.0 either way, and 1.0 only if he is no longer listed."""
+    pool = NamedPool(UPGRADE, TWO, names="bob,leo,cy")
+    pool.start("cy", "leo")
+    assert pool.checkout("new", "bob", version="2.0") == 201
+    assert pool.checkout("old", "bob", version="1.0") == 201
+    pool.relist(names)
+    assert pool.checkout("ann", "ann", version="2.0") == 201
+    assert pool.renew("new", "old", "leo", "cy") == running
+
+
+def test_borrowed_seat_follows_laptop_to_another_domain():
+    pool = NamedPool(ONE, names="ann")
+    assert pool.checkout("first", "ann@mac.local") == pool.checkout("2", "ann@mac.lan") == 201
+    assert pool.checkout("3", "ann@mac.lan", for_s=60, replaces="2") == 201
+    assert pool.checkout("4", "ann@mac2.lan", for_s=90, replaces="3") == "over-max"
+    assert pool.checkout("4", "ann@Mac.local", for_s=90, replaces="3") == 201
+    assert pool.checkout("5", "ann@mac.lan", replaces="4") == 201
+    assert pool.renew("first", "5") == ["first", "5"]
+    assert pool.seats_in_use() == {"A": 1}
+
+
+def test_borrowing_is_offered_only_to_names_that_can_borrow():
+    pool = NamedPool("1.0 permanent 1 USER_BASED", f"{ONE}=24", ONE, names="ann,bob,cy")
+    for user, days in ("ann", 7), ("bob", 1), ("cy", 0):
+        pool.start(user)
+        assert pool.last_response["borrow_limit_s"] == days * DAY_S
+
+
 def test_only_first_names_borrow_if_only_some_seats_allow_it():
     pool = NamedPool("1.0 permanent 1 USER_BASED", ONE, names="ann,bob")
     assert pool.checkout("1", "bob", for_s=3600) == "not-borrowable"
