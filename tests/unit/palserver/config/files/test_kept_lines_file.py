@@ -103,6 +103,16 @@ def test_line_added_while_stopped_replaces_kept_line(site, line, seats):
     assert not get_record_path(site).exists()
 
 
+def test_superseded_line_does_not_return_beside_another_kept_line(site):
+    overwrite(site, PERPETUAL, "FEATURE G 1.0 permanent 1")
+    site.stop()
+    successor = site.write("new", "INCREMENT F 1.0 permanent 2 SUPERSEDE ISSUED=1-mar-2030")
+    site.restart()
+    successor.unlink()
+    site.restart()
+    assert (site.count(), site.count("G")) == (0, 1)
+
+
 def test_kept_package_line_is_restored_for_line_on_disk(site):
     site.write("seats", "INCREMENT P 1.0 permanent 5")
     overwrite(site, 'PACKAGE P COMPONENTS="F"')
@@ -176,13 +186,15 @@ def test_local_check_predicts_start_or_else_reread(site, monkeypatch, capsys, is
     assert ("F" in json.loads(capsys.readouterr().out)["features"]) is not is_running
 
 
-def test_failed_write_is_retried(site):
+def test_failed_write_is_reported_and_retried(site):
     site.start_with(PERPETUAL, OLD_ADD_ON)
     get_record_path(site).mkdir()
     site.write("old", NEW_ADD_ON)
     site.settle()
+    assert "so a restart may lose them" in site.warnings("files")[0]
     get_record_path(site).rmdir()
     site.settle()
+    assert "even if it restarts" in site.warnings("files")[0]
     site.restart()
     assert site.count() == 5
 
