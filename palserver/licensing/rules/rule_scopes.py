@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import cache
 
 from palclient.licenses.options.reader import OptionRule
 from palclient.licenses.options.selection import (
@@ -26,20 +27,19 @@ def resolve_rules(rules: Iterable[OptionRule], pools: Pools) -> Iterator[OptionR
     A rule whose qualifier gives it no effect is omitted.
     """
     features = FeatureNameIndex(pools)
-    is_effective: dict[object, bool] = {}
+    list_lines = cache(lambda feature: _list_selectable(pools.get(feature, ())))
+
+    @cache
+    def has_effect(feature: str, keyword: str, qualifier: Qualifier) -> bool:
+        return bool(select_lines(keyword, qualifier, list_lines(feature)))
+
     for rule in paced(rules):
         if rule.feature is None:
             yield rule
             continue
         for feature in features.find(rule.feature) or (rule.feature,):
-            if rule.qualifier:
-                key = feature, rule.keyword, rule.qualifier
-                if key not in is_effective:
-                    lines = _list_selectable(pools.get(feature, ()))
-                    is_effective[key] = bool(select_lines(rule.keyword, rule.qualifier, lines))
-                if not is_effective[key]:
-                    continue
-            yield rule if feature == rule.feature else replace(rule, feature=feature)
+            if not rule.qualifier or has_effect(feature, rule.keyword, rule.qualifier):
+                yield rule if feature == rule.feature else replace(rule, feature=feature)
 
 
 def find_selected_lines(qualifier: Qualifier, pool: Sequence[PoolLicenseLine]) -> set[LineKey]:
