@@ -110,6 +110,21 @@ def test_reread_rejects_damaged_file(server, damage, force):
     assert is_eve_excluded(server)
 
 
+@pytest.mark.parametrize("has_rules", [False, True])
+@pytest.mark.parametrize("typo", ["GROUP team ann,idris", "INCLUDE F USER ann idris", "idris"])
+def test_public_warning_about_typo_quotes_no_name(tmp_path, has_rules, typo):
+    """A client that read the name of a named user could take her seat."""
+    with SimulatedServer(tmp_path, "1.0 permanent 5") as server:
+        if has_rules:
+            server.options.write_text(RULES)
+        server.start().options.write_text(f"{RULES}{typo}\n")
+        with pytest.raises(ConfigError, match="idris"):
+            reread(server)
+        (warning,) = server.warnings("files")
+        assert "line 3" in warning
+        assert "idris" not in warning
+
+
 def test_renewal_without_options_keyword_keeps_rules(server):
     name_options_in_license(server, "site.rules")
     server.write_license("1.0 permanent 9")
