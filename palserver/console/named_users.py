@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from palclient.text.pacing import paced
 from palserver.licensing.rules.option_rules import OptionsFileRuleIndex
 from palserver.model.license_lines import count_named_users
-from palserver.model.seats import SeatGrant
 
 
 class NamedUserList:
@@ -20,21 +19,19 @@ class NamedUserList:
         self._rules = rules
         self._feature = feature
         self._pool = rules.list_named_seats(feature, wall_s)
-        self._held_positions: set[int] = set()
-        self.unlicensed_holders: set[str] = set()
+        self._active_positions: set[int] = set()
 
-    def add_holder(self, grant: SeatGrant) -> str:
-        """Record a holder, and return why it is not licensed, or "" if it is."""
-        position = self._rules.get_quotas(self._feature, grant.holder_with_metadata).position
-        self._held_positions.add(position)
-        if 0 < position <= count_named_users(self._pool, grant.version):
+    def add_checkout(self, user: str, version: str) -> str:
+        """Record a held or queued checkout. Return why its user is not licensed, or else ""."""
+        position = self._rules.get_quotas(self._feature, {"user": user}).position
+        self._active_positions.add(position)
+        if 0 < position <= count_named_users(self._pool, version):
             return ""
-        self.unlicensed_holders.add(str(grant.holder.get("user")))
         return "left out" if position else "no longer listed"
 
     def iter_idle_names(self) -> Iterator[tuple[str, str]]:
-        """Yield each name that holds no seat, in the list's order, with its status."""
+        """Yield each name that has no checkout, in the list's order, with its status."""
         limit = count_named_users(self._pool)
         for name, position in paced(self._rules.named_users[self._feature].items()):
-            if position not in self._held_positions:
+            if position not in self._active_positions:
                 yield name, "left out" if position > limit else "not in use"

@@ -110,6 +110,7 @@ def test_waiter_is_told_who_has_borrowed_her_seat(server, admin, make_browser):
     assert server.checkout("nia", "nia", queue=True) == 202
     assert re.search(r"nia .* borrowed until 2030-\S+ by 'leo'", admin.get_text())
     assert "has borrowed the seat" in make_browser().get_text()
+    assert "not in use" not in admin.get_text()
 
 
 def test_preview_says_named_and_counts_people(site, admin):
@@ -131,14 +132,16 @@ def test_free_counts_seat_that_checkouts_share_once(site, admin):
     assert site.seats_in_use() == 1
 
 
-def test_free_promises_no_seat_that_another_computer_keeps(server, admin):
+@pytest.mark.parametrize("host, remaining", [("laptop", "desk"), ("pc", "away")])
+def test_free_promises_no_seat_that_another_computer_keeps(server, admin, host, remaining):
     server.write_license("1.0 permanent 1 USER_BASED DUP_GROUP=U")
     list_team(server, "ann")
     assert server.checkout("desk") == check_out(server, "away", "ann", "laptop") == 201
-    page = admin.get("/console/free", feature="F", user="ann", host="laptop")
+    page = admin.get("/console/free", feature="F", user="ann", host=host)
     assert "End the use of a shared seat?" in page_text(page)
     assert "They shared a seat" in page_text(admin.post("/console/free", **hidden_fields(page)))
-    assert server.renew("desk", "away") == ["desk"]
+    assert server.renew("desk", "away") == [remaining]
+    assert server.seats_in_use() == 1
 
 
 def test_report_counts_left_out_user_as_shortage_but_not_unlisted_one(site, admin):
