@@ -190,3 +190,28 @@ def test_lease_survives_failover_to_master_that_missed_renewal():
     master.restart()
     master.advance(3 * DAY_S)
     assert master.renew("ann", "bob") == ["ann", "bob"]
+
+
+@pytest.mark.parametrize("rule", ["", "LINGER A 600\nMAX 1 A USER ann"])
+@pytest.mark.parametrize("ann", ["ann", "ann@laptop"])
+@pytest.mark.parametrize("terms", [[TWO], [ONE, ONE]])
+def test_lingering_floating_seat_gives_way_first_after_change_of_kind(terms, ann, rule):
+    pool = NamedPool("1.0 permanent 2", names="ann,leo\nLINGER A 600")
+    pool.start("ann", "leo")
+    pool.checkin("ann")
+    pool.reread(pool_lines(*terms), f"INCLUDE A USER ann,bob\n{rule}")
+    assert pool.checkout("named", ann) == 201
+    assert pool.checkout("second", "ann@desk") == "over-max"
+    assert pool.renew("named", "leo") == ["named", "leo"]
+    assert pool.seats_in_use() == {"A": 2}
+
+
+def test_lingering_seat_gives_way_without_later_members_of_its_group():
+    pool = NamedPool("1.0 permanent 2 DUP_GROUP=UH", names="ann\nLINGER A 600")
+    pool.start("ann")
+    pool.checkin("ann")
+    pool.reread(pool_lines(TWO), "INCLUDE A USER ann,bob")
+    assert pool.checkout("first") == pool.checkout("second") == 201
+    pool.start("bob")
+    assert pool.renew("first", "second", "bob") == ["first", "second", "bob"]
+    assert pool.seats_in_use() == {"A": 2}
