@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from palserver import clock
-from palserver.config.changes.comparison import ConfigComparison
+from palserver.config.changes.comparison import ChangeImpact
 from palserver.config.files.loader import LoadedConfigFiles
 from palserver.triad.admin.command_channel import FORWARD_TIMEOUT_S
 from palserver.triad.configuration import find_etcd_members
@@ -36,7 +36,7 @@ RESTART_TIMEOUT_S = 20.0
 """How long a reread waits for the triad to resume serving after etcd restarts."""
 
 
-async def compare_server_keys(node: TriadNode, files: LoadedConfigFiles) -> ConfigComparison:
+async def compare_server_keys(node: TriadNode, files: LoadedConfigFiles) -> ChangeImpact:
     """Report the server public keys that the new license in ``files`` adds or removes.
 
     etcd accepts only machines whose key is in the license. Removing a running server's key would
@@ -44,7 +44,7 @@ async def compare_server_keys(node: TriadNode, files: LoadedConfigFiles) -> Conf
     """
     current = node.files
     if not (current.etcd_keys and files.etcd_keys):
-        return ConfigComparison([], [])
+        return ChangeImpact([], [], [])
     _, old = find_etcd_members(current.settings, current)
     _, new = find_etcd_members(current.settings, files)
     added = [member for member in new if member.public_key not in current.etcd_keys]
@@ -66,7 +66,7 @@ async def compare_server_keys(node: TriadNode, files: LoadedConfigFiles) -> Conf
         for member, is_running in zip(removed, running, strict=True)
         if is_running
     ]
-    return ConfigComparison(changes, lockouts)
+    return ChangeImpact(changes, lockouts, warnings=[])
 
 
 async def _is_server_running(node: TriadNode, member: EtcdMember, line_index: int) -> bool:

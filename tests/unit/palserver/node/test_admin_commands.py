@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, patch
 import pytest
 
 from palclient import ConfigError, PalError
-from palserver.config.changes.impact import ChangeImpact
+from palserver.config.changes.comparison import ChangeImpact
 from palserver.config.files.loader import load_files
 from palserver.config.host.license_lock import LicenseLock
 from palserver.model.alerts import Alert
