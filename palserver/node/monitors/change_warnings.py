@@ -8,7 +8,6 @@ from dataclasses import replace
 from palserver.config.changes.comparison import ConfigSummary, summarize_checkouts
 from palserver.config.changes.config_history import DISMISS_ADVICE, ConfigHistory, ConfigSnapshot
 from palserver.config.changes.impact import ClientUsage, assess_change
-from palserver.config.split_brain.startup_gate import PreviousServerGroups
 from palserver.node.node import LicenseServerNode
 
 log = logging.getLogger("palserver")
@@ -114,9 +113,8 @@ class ConfigChangeMonitor:
 
     def _log_offline_changes(self, previous: ConfigSnapshot, config: ConfigSummary) -> None:
         """Log the edits since the last run, and warn about any that a live reload would reject."""
-        no_other_servers = PreviousServerGroups()
         wall_s = self._node.license_time_s()
-        impact = assess_change(previous.config, config, previous.usage, no_other_servers, wall_s)
+        impact = assess_change(previous.config, config, previous.usage, wall_s)
         for change in impact.changes:
             log.info("Changed since the last run: %s", change)
         for problem in impact.problems:

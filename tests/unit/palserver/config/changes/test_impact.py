@@ -41,7 +41,7 @@ def test_new_address_warning_suggests_tertiary_role_only_if_it_helps(
     config = ConfigSummary.from_files(load_files(server.settings))
     before = replace(config, servers=old_servers)
     after = replace(config, servers=new_servers)
-    impact = assess_change(before, after, ClientUsage(), PreviousServerGroups(), wall_s=0.0)
+    impact = assess_change(before, after, ClientUsage(), wall_s=0.0)
     warning = impact.warnings[0]
     assert "redirect --to" in warning
     assert ("make that machine the ter" in warning) == expect_suggestion
@@ -51,7 +51,7 @@ def test_new_address_warning_suggests_tertiary_role_only_if_it_helps(
 def test_new_address_warning_exempts_clients_that_can_be_relayed(server, servers, can_relay):
     before = replace(ConfigSummary.from_files(load_files(server.settings)), servers="1@a,1@b,1@c")
     after = replace(before, servers=servers)
-    impact = assess_change(before, after, ClientUsage(), PreviousServerGroups(), wall_s=0.0)
+    impact = assess_change(before, after, ClientUsage(), wall_s=0.0)
     assert ("unless they can be relayed" in impact.warnings[0]) == can_relay
 
 
@@ -61,7 +61,7 @@ def test_replaced_machine_returning_to_triad_counts_as_new_address(server):
     old = replace(config, servers="1@b,1@c,1@d")
     new = replace(config, servers="1@a,1@b,1@c")
     usage = ClientUsage(recent_triad=new.servers)
-    impact = assess_change(old, new, usage, PreviousServerGroups(), wall_s=0.0)
+    impact = assess_change(old, new, usage, wall_s=0.0)
     assert "1@a is a new address" in impact.warnings[0]
 
 
@@ -83,7 +83,7 @@ def test_new_primary_or_secondary_address_advises_client_redirect(server, before
     config = ConfigSummary.from_files(load_files(server.settings))
     old = replace(config, servers=before)
     new = replace(config, servers=after)
-    impact = assess_change(old, new, ClientUsage(), PreviousServerGroups(), server.wall_s())
+    impact = assess_change(old, new, ClientUsage(), server.wall_s())
     assert impact.problems == []
     assert len(impact.warnings) == (1 if role else 0)
     for warning in impact.warnings:
@@ -94,7 +94,7 @@ def test_new_primary_or_secondary_address_advises_client_redirect(server, before
 def test_new_standalone_address_causes_warning_without_role(config_dir):
     old = ConfigSummary.from_files(config_dir.load())
     new = replace(old, servers="1@b")
-    (warning,) = assess_change(old, new, ClientUsage(), PreviousServerGroups(), 0.0).warnings
+    (warning,) = assess_change(old, new, ClientUsage(), 0.0).warnings
     assert "--to 1@b" in warning
     assert "primary" not in warning
 
@@ -106,7 +106,7 @@ def test_new_standalone_address_causes_warning_without_role(config_dir):
 def test_running_previous_server_causes_warning_or_blocks(config_dir, group, warning_count):
     config = ConfigSummary.from_files(config_dir.load())
     servers = PreviousServerGroups(**{group: [ServerStatus(node="1@b", triad=["1@b"])]})
-    impact = assess_change(None, config, ClientUsage(), servers, 0.0)
+    impact = assess_change(None, config, ClientUsage(), 0.0, servers)
     assert len(impact.warnings) == warning_count
     assert bool(impact.blocked_reason) is (group == "blocking")
 
