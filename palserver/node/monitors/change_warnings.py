@@ -44,7 +44,8 @@ class ConfigChangeMonitor:
 
         Returns whether this call found license or rule edits made while the server was stopped.
         """
-        self._remember_listen_address(config)
+        # The first configuration has the address that was bound at startup.
+        self._startup_server_names = self._startup_server_names or config.servers
         rules_changed = False
         if self._recorded_config is None:
             # Startup changes can be assessed only once the server is up and knows the checkouts.
@@ -72,19 +73,15 @@ class ConfigChangeMonitor:
         """
         previous = self._with_actual_listen_address(previous)
         is_startup_complete = self._recorded_config is not None
-        if force:
-            self._dismiss_warnings()
+        if force:  # Forget the old configurations that the warnings are derived from.
+            self._history.unconfirmed = []
+            self._config_before_startup = None
             self._record(config)
         elif is_startup_complete:
             self._record(config, self._snapshot(previous))
         elif self._config_before_startup is None:
             # The server is still starting, so leave the comparison to the startup check.
             self._config_before_startup = self._snapshot(previous)
-
-    def _dismiss_warnings(self) -> None:
-        """Forget the old configurations that the warnings are derived from."""
-        self._history.unconfirmed = []
-        self._config_before_startup = None
 
     def _snapshot(self, config: ConfigSummary) -> ConfigSnapshot:
         """Return a snapshot, without usage data, of a configuration that was active until now."""
@@ -134,10 +131,6 @@ class ConfigChangeMonitor:
             ClientUsage(),
             self._node.license_time_s(),
         )
-
-    def _remember_listen_address(self, config: ConfigSummary) -> None:
-        """Keep the address from the first configuration, which is the one bound at startup."""
-        self._startup_server_names = self._startup_server_names or config.servers
 
     def _with_actual_listen_address(self, config: ConfigSummary) -> ConfigSummary:
         """Restore a standalone server's startup address, since changing it requires a restart."""
