@@ -144,6 +144,18 @@ def test_free_promises_no_seat_that_another_computer_keeps(server, admin, host, 
     assert server.seats_in_use() == 1
 
 
+@pytest.mark.parametrize("host", ["pc", "laptop"])
+def test_free_does_not_take_lingering_seat_for_shared_one(server, admin, host):
+    server.write_license("1.0 permanent 2 DUP_GROUP=U")
+    list_team(server, "ann\nLINGER F 600")
+    assert server.checkout("desk") == 201
+    server.checkin("desk")
+    assert check_out(server, "away", "ann", "laptop") == 201
+    page = admin.get("/console/free", feature="F", user="ann", host=host)
+    assert "They shared" not in page_text(admin.post("/console/free", **hidden_fields(page)))
+    assert server.seats_in_use() == 1
+
+
 def test_report_counts_left_out_user_as_shortage_but_not_unlisted_one(site, admin):
     for user in "olga", "olga", "stranger":
         assert site.checkout(user, user) == "not-included"
