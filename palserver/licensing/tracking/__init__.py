@@ -5,5 +5,5 @@
 - `sharing` tracks the groups that share seats (DUP_GROUP).
 - `seat_counts` counts held seats per options file rule.
 - `lingering` keeps checked-in seats for their last holder (LINGER).
-- `removal` revokes checkouts for the administrator, or when their license expires.
+- `removal` finds the checkouts that the administrator removes, and builds their tombstones.
 """
