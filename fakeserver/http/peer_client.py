@@ -83,11 +83,6 @@ class PeerClient:
         self._is_closed = False
 
     @property
-    def queue_size(self) -> int:
-        """The number of queued messages."""
-        return len(self._queue)
-
-    @property
     def is_idle(self) -> bool:
         """Whether no message is queued or in flight."""
         return not self._queue and self._in_flight is None

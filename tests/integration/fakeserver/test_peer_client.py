@@ -310,7 +310,7 @@ def test_unresponsive_peer_times_out_and_full_queue_drops_oldest() -> None:
         async with open_link(peer, max_queued=1, timeout_s=SHORT_TIMEOUT_S) as link:
             for number in (b"1", b"2", b"3"):
                 link.send(number)
-            assert link.client.queue_size == 1
+            assert len(link.client._queue) == 1
             assert await link.next_response() == b"3"
 
     run_on_loop(ManualClockLoop, main())
