@@ -22,6 +22,7 @@ def set_up_old_site(host, workaround):
     (host.work_dir / ARCHIVE.name).unlink()
     for directory in ("examples/container", "dist"):
         shutil.copytree(OLD_SOURCE_DIR / directory, host.work_dir, dirs_exist_ok=True)
+    host.run("podman tag debian:trixie-slim debian:bookworm-slim")  # The old base image.
     host.follow("Build the image", guide=OLD_GUIDE)
     host.run(workaround)
     host.follow("Request a license", 0, guide=OLD_GUIDE)
