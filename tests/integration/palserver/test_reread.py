@@ -186,7 +186,7 @@ def test_licenses_from_file_and_directory_are_combined(server, run_command, run_
     (directory / "._one.lic").write_bytes(b"\0\5")
     (directory / "options.dat").write_text("EXCLUDE F USER bob\n")
     server.start("--license", directory, *write_server_key(server))
-    assert f"{directory / 'old.dat'}, line 3: This FEATURE line for F is ignored" in server.log
+    assert "have expired, or that a newer order supersedes when it starts: 1." in server.log
     assert server.pool()["total"] == 5
     assert read_warnings(server) == ""
 
