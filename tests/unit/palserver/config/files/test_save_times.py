@@ -9,7 +9,7 @@ from palserver import clock
 from palserver.config.files.loader import drop_saved_rules, reload_licenses
 from palserver.config.files.options_tracker import OPTIONS_TRACKER_FILE, OptionsFileTracker
 from tests.support.simulated.server import DAY_S
-from tests.support.systems import needs_posix
+from tests.support.systems import needs_posix, skip_on_wine
 
 ACCESS_KEY = "k7Qw2Zr9Lm4Xv8Bn3Tc6Hy1Jd5Fs0PgA\n"
 
@@ -35,6 +35,7 @@ def test_each_part_has_time_of_its_latest_file(config_dir, now_s):
     assert saved_s == {"licenses": now_s - 1, "options": now_s - 2, "keys": now_s - 3}
 
 
+@skip_on_wine("reports the modification time as the creation time")
 @pytest.mark.parametrize("offset_s", [-30 * DAY_S, DAY_S], ids=["old", "future"])
 def test_copy_that_keeps_modification_time_counts_from_its_arrival(config_dir, now_s, offset_s):
     date_file(config_dir.write_license(), now_s + offset_s)
