@@ -147,7 +147,7 @@ def test_directory_of_trials_is_refused(license_command, capsys):
     assert "has no floating license" in err
 
 
-def test_directory_has_no_json(desk, capsys):
-    with pytest.raises(SystemExit, match="2"):
-        run_license(capsys, "show", str(desk.directory), "--json")
-    assert "--json requires a file" in capsys.readouterr().err
+def test_directory_with_json_is_refused_in_json(desk, capsys):
+    exit_code, out, _ = run_license(capsys, "show", str(desk.directory), "--json")
+    assert exit_code == 2
+    assert "--json requires a file" in json.loads(out)["error"]
