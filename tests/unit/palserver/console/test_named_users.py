@@ -15,9 +15,8 @@ def list_team(server, names):
 
 
 def check_out(server, lease_id, user, host, **fields):
-    holder = {"user": user, "host": host}
-    request = Checkout(id=lease_id, feature="F", version="1.0", count=1, holder=holder, **fields)
-    return server.request(request)
+    fields = {"count": 1, "holder": {"user": user, "host": host}} | fields
+    return server.request(Checkout(id=lease_id, feature="F", version="1.0", **fields))
 
 
 def read_rows(browser, **query):
@@ -154,6 +153,27 @@ def test_free_does_not_take_lingering_seat_for_shared_one(server, admin, host):
     page = admin.get("/console/free", feature="F", user="ann", host=host)
     assert "They shared" not in page_text(admin.post("/console/free", **hidden_fields(page)))
     assert server.seats_in_use() == 1
+
+
+def test_free_does_not_call_seats_shared_if_smaller_checkout_remains(server, admin):
+    server.write_license("1.0 permanent 10 DUP_GROUP=U")
+    list_team(server, "ann")
+    assert check_out(server, "job", "ann", "cluster", count=8) == server.checkout("desk") == 201
+    page = admin.get("/console/free", feature="F", user="ann", host="cluster")
+    assert "shared seat" not in page_text(page)
+    assert "They shared" not in page_text(admin.post("/console/free", **hidden_fields(page)))
+    assert server.seats_in_use() == 1
+
+
+def test_nobody_waits_for_leaver_who_only_waits_too(server, admin):
+    server.write_license("1.0 permanent 2 USER_BASED")
+    list_team(server, "leo ann")
+    for user in "leo", "ann":
+        assert server.checkout(user, user) == 201
+        assert check_out(server, f"{user}-away", user, "laptop", queue=True) == 202
+    list_team(server, "nia ann")
+    server.checkin("leo", "ann")
+    assert re.search(r"ann .* will be granted shortly", admin.get_text())
 
 
 def test_report_counts_left_out_user_as_shortage_but_not_unlisted_one(site, admin):
