@@ -93,6 +93,7 @@ def borrow_first_choice(dialog, orca):
     """Borrow for less than the default period, and check that Orca only says the chosen date."""
     dialog.wait_for_text("Borrow until")
     dialog.focus_button("Borrow")
+    orca.wait_for_speech("Borrow push button")  # Or the waits below match what Tab passed over.
     dialog.press_keys("shift+Tab")
     orca.wait_for_speech("Borrow until:", "combo box")
     dialog.press_keys("Home", "Down", "Tab")
