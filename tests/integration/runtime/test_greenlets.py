@@ -12,10 +12,12 @@ from tests.support.systems import IS_WINDOWS
 BUSY_GREENLET_PROGRAM = """
 from gevent import monkey
 monkey.patch_all()
-import sys, time
+import sys, time, warnings
 import gevent
 from palclient import Client
 
+# On Windows, gevent warns if a wait happens to have less than 1 ms left.
+warnings.filterwarnings("ignore", "libuv only supports millisecond")
 client = Client(sys.argv[1])
 lease = client.checkout("X")
 print(lease.grant.ttl_s, flush=True)
