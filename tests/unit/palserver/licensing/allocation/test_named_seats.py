@@ -160,6 +160,15 @@ def test_borrowing_is_offered_only_to_names_that_can_borrow():
         assert pool.last_response["borrow_limit_s"] == days * DAY_S
 
 
+def test_lease_and_borrowed_seat_report_same_borrow_limit():
+    pool = NamedPool("1.0 2-jan-2030 1 USER_BASED BORROW", f"{ONE}=40", names="ann,bob")
+    pool.advance(DAY_S / 2)
+    pool.start("ann")
+    limit_s = pool.last_response["borrow_limit_s"]
+    assert pool.checkout("loan", "ann", for_s=3600, replaces="ann") == 201
+    assert pool.last_response["borrow_limit_s"] == limit_s
+
+
 def test_only_first_names_borrow_if_only_some_seats_allow_it():
     pool = NamedPool("1.0 permanent 1 USER_BASED", ONE, names="ann,bob")
     assert pool.checkout("1", "bob", for_s=3600) == "not-borrowable"
