@@ -132,7 +132,7 @@ DENIALS = {
     "not-started": {"feature": "LATER"},
     "excluded": {"feature": "RULED", "user": "eve"},
     "not-included": {"feature": "CLOSED"},
-    "over-max": {"feature": "RULED", "count": 2},
+    "over-max": {"feature": "RULED", "user": "paused"},
     "reserved": {"feature": "RULED", "count": 2, "user": "bob"},
     "not-borrowable": {"feature": "MANY", "for_s": 60},
     "bad-request": {"user": "ann\nOUT:"},

@@ -117,7 +117,7 @@ def test_line_expiry_revokes_only_leases_beyond_remaining_seats():
     assert master.renew(*"abcd") == ["b", "c", "d"]
 
 
-@pytest.mark.parametrize("direction, expected", [(1, 201), (-1, "over-max")])
+@pytest.mark.parametrize("direction, expected", [(1, 201), (-1, "too-many-asked")])
 def test_user_max_overrides_all_users_max_only_if_listed_first(direction, expected):
     options = "\n".join(["MAX 5 A USER ann", "MAX 2 A USER ALL_USERS"][::direction])
     assert make_master("1.0 permanent 9", options=options).checkout("a", count=5) == expected

@@ -81,7 +81,7 @@ def test_max_rule_limits_checkout_that_would_share_seats():
     limits = "MAX 2 A USER bob\nMAX 0 A USER eve"
     master = DispatcherHarness("FEATURE A acme 1.0 permanent 9 DUP_GROUP=H", limits)
     assert master.checkout("1", holder="ann", count=2) == 201
-    assert master.checkout("2", holder="bob", count=4) == "over-max"
+    assert master.checkout("2", holder="bob", count=4) == "too-many-asked"
     assert master.checkout("3", holder="eve") == "over-max"
     assert master.checkout("4", holder="bob", count=2) == 201
     assert master.seats_in_use() == {"A": 2}
