@@ -90,7 +90,14 @@ def test_second_floating_seat_gives_way_after_change_of_kind():
     assert pool.checkout("first") == pool.checkout("second") == 201
     pool.reread(pool_lines(TWO), "INCLUDE A USER ann,bob")
     pool.start("bob")
-    assert len(pool.renew("first", "second")) == 1
+    (ended,) = {"first", "second"} - {*pool.renew("first", "second")}
+    pool.restart()
+    assert pool.checkout(ended) == "id-returned"
+    assert "this user's second seat" in pool.last_response["detail"]
+
+    pool.remove("A", "bob")
+    assert pool.checkout("bob", "bob") == "id-returned"
+    assert pool.last_response["detail"] == "This checkout was removed by the administrator."
 
 
 def test_leavers_borrowed_seat_stays_taken_until_it_is_removed():
