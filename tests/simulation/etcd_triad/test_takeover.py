@@ -2,6 +2,7 @@
 
 import pytest
 
+from palserver.triad.election.last_election import ELECTION_FILE
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS
 from tests.simulation.etcd_triad.history import create_history
 from tests.simulation.etcd_triad.profiles import PROFILES
@@ -61,6 +62,7 @@ def test_takeover_delay_restarts_after_term_that_successor_missed():
 
         # Delete the master key. The restarted primary starts to wait for the old term to expire.
         primary.crash()
+        (primary.state_dir / ELECTION_FILE).unlink()  # Otherwise, it would release that term.
         history.etcd.state.revoke_all_leases()
         primary.start()
         world.advance(1)
