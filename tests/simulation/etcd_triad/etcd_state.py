@@ -296,6 +296,7 @@ _OPERATIONS = {
 }
 _PATHS = {
     "kv/range": FakeEtcdState._range,
+    "kv/deleterange": FakeEtcdState._delete_range,
     "kv/txn": FakeEtcdState._transact,
     "kv/compaction": FakeEtcdState._compact,
     "lease/grant": FakeEtcdState._grant,

@@ -235,7 +235,7 @@ def test_revoking_lease_keeps_keys_that_moved_to_another_lease(run):
     run(check_revocation)
 
 
-def test_nospace_alarm_blocks_writes_but_allows_reads_and_renewals(run):
+def test_nospace_alarm_blocks_writes_but_allows_reads_renewals_and_deletions(run):
 
     async def check_nospace_alarm(etcd):
         """Assert that etcd's out-of-space alarm blocks only writes, until it is cleared."""
@@ -251,6 +251,8 @@ def test_nospace_alarm_blocks_writes_but_allows_reads_and_renewals(run):
         assert list(etcd.parse_entries(await etcd.read(etcd.key_range("f/")))) == ["f/a"]
         assert (await etcd.call("lease/keepalive", {"ID": lease}))["TTL"] == "600"
         assert "NOSPACE" in str((await etcd.call("maintenance/status", {}))["errors"])
+        await etcd.call("kv/deleterange", etcd.key_range("f/a"))
+        assert not etcd.parse_entries(await etcd.read(etcd.key_range("f/")))
 
         # Clearing the alarm allows writes again.
         (active_alarm,) = (await etcd.call("maintenance/alarm", {"action": "GET"}))["alarms"]
