@@ -20,6 +20,7 @@ Does not: licensing logic or third-party imports, except platformdirs, tenacity 
     browser.py          open a URL from a frozen application
     extras.py           the pip argument that adds an extra to this installation
     addresses.py        local IP addresses
+    resolver.py         DNS lookups, and a cache that outlasts an outage
     machine.py          machine ID, network adapters and memory (firmware UUID: smbios.py)
     registry.py         the interface to the Windows registry
     macos.py, windows/  operating system bindings

@@ -25,7 +25,12 @@ from palclient.platforms.locks import get_unpatched, start_thread
 HAND_OFF_S = 0.5
 
 # The packages whose locks and threads a check-in needs.
-_OWN_PACKAGES = ("palclient.client.", "palclient.runtime.", "palclient.transport.")
+_OWN_PACKAGES = (
+    "palclient.client.",
+    "palclient.platforms.resolver.",
+    "palclient.runtime.",
+    "palclient.transport.",
+)
 _SHARED_PACKAGES = ("httpcore.", "logging.")
 # The methods through which an application reaches ``checkin`` or ``close``.
 _ENTRY_POINTS = frozenset({"checkin", "close", "__exit__", "__aexit__"})

@@ -1,6 +1,6 @@
 """HTTP requests through httpx, over palclient's connections or an application's transport.
 
-This package handles connections, proxies, DNS, worker threads and OS errors. The content of
+This package handles connections, proxies, worker threads and OS errors. The content of
 requests belongs in `core`, and running flows belongs in `runtime`.
 
 An application with a node-locked license sends nothing, and must not wait for httpx to be imported.
@@ -16,7 +16,7 @@ response from an unrelated service.
     (`pool`)            status, if the host name now resolves elsewhere (`network`); a system
                         suspend; 30 s of idleness, or 200 s for renewals.
     host's addresses    10 s; failure to connect to any of them; a foreign response. Stale
-    (`resolver`)        addresses are used only while DNS is slow or failing.
+                        addresses are used only while DNS is slow or failing (`platforms.resolver`).
     preferred address   15 s; a connection to another address; a foreign response.
     CA file (`tls`)     Each transport reads it, and the client creates a new transport when its
                         content changes. An unusable file is read again for each request.

@@ -28,13 +28,13 @@ from palclient.core.flow import (
 )
 from palclient.errors import ClientClosed, PalError
 from palclient.platforms.clock import monotonic
+from palclient.platforms.resolver import Address
 from palclient.runtime import blocking_runner
 from palclient.runtime.asyncio_runner import AsyncioFlowRunner, run
 from palclient.runtime.flow_driver import StoppableFlow
 from palclient.runtime.loop_event_dispatch import LoopCallbackQueue
 from palclient.transport.default import DefaultTransport
 from palclient.transport.httpx_adapter import AsyncHttpxTransport
-from palclient.transport.resolver import Address
 from palclient.transport.wakeup import ThreadWaker
 from tests.support.event_loops import yield_to_loop
 from tests.support.processes.children import wait_until

@@ -18,10 +18,11 @@ from palclient.core.flow import FailureKind, HttpResponse
 from palclient.core.wire.signatures import _make_failure
 from palclient.formats.proxy import HttpProxy
 from palclient.issuing import PublisherKey
+from palclient.platforms import resolver
 from palclient.platforms.clock import monotonic
-from palclient.transport import is_urgent, network, proxies, resolver, tls
+from palclient.platforms.resolver import CachingResolver, PendingAddressLookup
+from palclient.transport import is_urgent, network, proxies, tls
 from palclient.transport.default import DefaultTransport
-from palclient.transport.resolver import CachingResolver, PendingAddressLookup
 from palclient.transport.signed import VerifiedExchange
 from tests.support import systems
 from tests.support.processes.children import WAIT_TIMEOUT_S
@@ -56,8 +57,9 @@ class ManualClock:
 def clock(monkeypatch):
     """Replace the transport modules' clock with one that the test advances."""
     clock = ManualClock()
-    for module in ("connection", "dialer", "network", "proxies", "resolver", "tls"):
+    for module in ("connection", "dialer", "network", "proxies", "tls"):
         monkeypatch.setattr(f"palclient.transport.{module}.monotonic", clock)
+    monkeypatch.setattr(resolver, "monotonic", clock)
     return clock
 
 
@@ -275,10 +277,10 @@ def test_error_status_is_not_retried_if_dns_is_unchanged_or_empty(
 def test_refresh_waits_for_hanging_dns_only_until_deadline():
     unblock = threading.Event()
     cache = CachingResolver(lambda *_: unblock.wait(WAIT_TIMEOUT_S) and (IPV4_ADDRESS,))
-    cache.refresh(HOST, monotonic() + 0.01)
+    network.refresh_addresses(cache, HOST, monotonic() + 0.01)
     assert not cache.get_cached(HOST)
     threading.Timer(0.01, unblock.set).start()
-    cache.refresh(HOST, monotonic() + WAIT_TIMEOUT_S)
+    network.refresh_addresses(cache, HOST, monotonic() + WAIT_TIMEOUT_S)
     assert cache.get_cached(HOST) == (IPV4_ADDRESS,)
 
 
@@ -288,7 +290,7 @@ def test_refresh_waits_for_hanging_dns_only_until_deadline():
 def test_ipv4_is_tried_first_again_after_ipv6_preference_expires(dns, clock):
     dns.addresses = (IPV6_ADDRESS, IPV4_ADDRESS)
     cache = CachingResolver(lambda _host, _family: dns.addresses)
-    cache.refresh(HOST, clock.now)
+    network.refresh_addresses(cache, HOST, clock.now)
     assert cache.get_cached(HOST) == (IPV4_ADDRESS, IPV6_ADDRESS)
     # resolves_to only accepts addresses of the family that is tried first.
     assert cache.resolves_to(HOST, IPV6_ADDRESS) is False

@@ -21,7 +21,6 @@ from typing import Any
 from palclient.errors import explain
 from palclient.platforms.clock import monotonic
 from palclient.platforms.locks import Waker, get_unpatched, new_native_lock, start_thread
-from palclient.transport.wakeup import new_waker
 
 # How long cached addresses are used without a new lookup.
 CACHE_TTL_S = 10.0
@@ -202,20 +201,6 @@ class CachingResolver:
         """Expire the host's addresses and clear its preference, after reaching a wrong service."""
         self._preferred.pop(host, None)
         self.expire(host)
-
-    def refresh(self, host: str, deadline: float) -> None:
-        """Look up the host unless its cached addresses are fresh. May block until ``deadline``."""
-        if self.get_cached(host, since=monotonic() - CACHE_TTL_S):
-            return
-        wakeup = new_waker()
-        lookup = self.start_lookup(host, wakeup)
-        try:
-            # Wait until an IPv4 address is found, the lookup finishes or the deadline passes.
-            while lookup.may_find_ipv4 and (remaining_s := deadline - monotonic()) > 0:
-                wakeup.wait(remaining_s)
-        finally:
-            self.unsubscribe(lookup, wakeup)
-            wakeup.close()
 
     def resolves_to(self, host: str, address: Address) -> bool:
         """Return whether the host has this address, in the family that would be tried first."""
