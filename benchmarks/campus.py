@@ -9,6 +9,7 @@ from statistics import median
 
 from benchmarks import load, sites
 from benchmarks.pairs import TimingRow, ValueRow, measure_pairs
+from benchmarks.renewal_load import RENEWAL_INTERVAL_S
 from palserver.web.listener import TRANSIENT_DESCRIPTORS, raise_descriptor_limit
 from tests.system.chaos.resources import read_resource_usage
 
@@ -64,15 +65,20 @@ def measure_client_scaling(rounds):
     with ExitStack() as stack:
         small_fleet = ClientFleet(stack, FEW_CLIENTS)
         large_fleet = ClientFleet(stack, MANY_CLIENTS)
-        rows = [
-            measure_pairs(
-                rounds,
-                large_fleet.measure_renewal_cpu_s,
-                small_fleet.measure_renewal_cpu_s,
-                label=f"CPU per renewal, {MANY_CLIENTS:,} TLS clients : {FEW_CLIENTS:,}",
-                target="<= 1.5",
-            )
-        ]
+        renewal = measure_pairs(
+            rounds,
+            large_fleet.measure_renewal_cpu_s,
+            small_fleet.measure_renewal_cpu_s,
+            label=f"CPU per renewal, {MANY_CLIENTS:,} TLS clients : {FEW_CLIENTS:,}",
+            target="<= 1.5",
+        )
+        renewals_per_s = MANY_CLIENTS / RENEWAL_INTERVAL_S
+        core_share = ValueRow(
+            label=f"share of a core at the default TTL, {renewals_per_s:.0f} renewals a second",
+            value=round(100 * renewals_per_s * renewal.time_s, 1),
+            unit="%",
+        )
+        rows = [renewal, core_share]
         kib_per_client = round(
             (large_fleet.memory_kib() - small_fleet.memory_kib()) / (MANY_CLIENTS - FEW_CLIENTS), 1
         )
