@@ -50,9 +50,9 @@ class Product:
     """Product details for the license dialog and for license key activation.
 
     Attributes:
-        name: The display name, shown instead of the feature name.
+        name: The window title, also shown instead of the feature name.
         buy_url: The ``https:`` or ``mailto:`` URL that the Buy button opens. ``{computer_id}`` is
-            replaced with the computer ID.
+            replaced with the computer ID. The license key is never included.
         support: A support contact, such as an email address, web page or phone number.
         activate: ``activate(key, computer_id)`` returns license text from the publisher's shop, or
             raises ``ActivationRefused``. It runs on a worker thread.
