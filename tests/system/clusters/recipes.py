@@ -88,14 +88,24 @@ def holder_pids(triad: FakeTriad) -> set[int]:
     return {lease["holder"]["pid"] for lease in triad.usage()["features"][0]["holders"]}
 
 
-def assert_released_as_documented(triad: FakeTriad, framework: str, event: str) -> None:
-    """Wait until all seats are free, and check that they were released as the cluster guide says.
-
-    Its table states, for each framework and event, whether seats expire or are checked in.
-    """
+def assert_seats_checked_in(triad: FakeTriad) -> None:
+    """Wait until all seats are free, and check that none of them had to expire."""
     wait_until(lambda: seats_in_use(triad) == 0, "all seats are free")
-    is_expired = bool(triad.journal.named("expired"))
-    assert is_expired == documented_releases()[framework, event].startswith("after the TTL")
+    assert not triad.journal.named("expired")
+
+
+def assert_seats_expire(triad: FakeTriad) -> None:
+    """Wait until all seats are free, and check that a seat expired."""
+    wait_until(lambda: seats_in_use(triad) == 0, "all seats are free")
+    assert triad.journal.named("expired")
+
+
+def assert_released_as_documented(triad: FakeTriad, framework: str, event: str) -> None:
+    """Check that the seats expire or are checked in, as the cluster guide's table says."""
+    if documented_releases()[framework, event].startswith("after the TTL"):
+        assert_seats_expire(triad)
+    else:
+        assert_seats_checked_in(triad)
 
 
 def documented_releases() -> dict[tuple[str, str], str]:

@@ -20,7 +20,8 @@ from tests.support.processes.children import WAIT_FOR_STDIN_CODE, PythonProcess,
 from tests.system.clusters.recipes import (
     FEATURE,
     THREE_SEAT_TRIAD,
-    assert_released_as_documented,
+    assert_seats_checked_in,
+    assert_seats_expire,
     seats_in_use,
     start_module,
 )
@@ -67,9 +68,7 @@ def test_signal_terminates_job_and_releases_seat(
         assert seats_in_use(triad) == 1
         child.process.send_signal(signal.Signals[signal_name])
         assert child.wait_for_exit() == 128 + signal.Signals[signal_name]
-        assert_released_as_documented(
-            triad, "`palclient exec`", "SIGTERM or another signal that can be caught"
-        )
+        assert_seats_checked_in(triad)
 
 
 def test_job_keeps_seat_while_handling_warning_signals(triad: FakeTriad, tmp_path: Path) -> None:
@@ -83,9 +82,7 @@ def test_job_keeps_seat_while_handling_warning_signals(triad: FakeTriad, tmp_pat
             assert seats_in_use(triad) == 1
         os.killpg(child.pid, signal.SIGTERM)
         assert child.wait_for_exit() == 128 + signal.SIGTERM
-        assert_released_as_documented(
-            triad, "`palclient exec`", "SIGTERM or another signal that can be caught"
-        )
+        assert_seats_checked_in(triad)
 
 
 def test_queued_job_starts_when_another_job_exits(triad: FakeTriad, tmp_path: Path) -> None:
@@ -113,7 +110,7 @@ def test_seat_of_killed_job_expires(triad: FakeTriad, tmp_path: Path) -> None:
     with start_job(triad, tmp_path) as child:
         child.wait_for_line("")
         os.killpg(child.pid, signal.SIGKILL)
-        assert_released_as_documented(triad, "`palclient exec`", "SIGKILL, or the machine fails")
+        assert_seats_expire(triad)
 
 
 def test_suspended_job_loses_seat_and_reclaims_it_on_resume(
@@ -123,7 +120,7 @@ def test_suspended_job_loses_seat_and_reclaims_it_on_resume(
     with start_job(triad, tmp_path) as child:
         child.wait_for_line("")
         os.killpg(child.pid, signal.SIGSTOP)
-        assert_released_as_documented(triad, "`palclient exec`", "the job is suspended (SIGSTOP)")
+        assert_seats_expire(triad)
 
         os.killpg(child.pid, signal.SIGCONT)
         wait_until(lambda: seats_in_use(triad) == 1, "the job has a seat again")

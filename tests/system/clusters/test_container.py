@@ -22,7 +22,8 @@ from tests.support.processes.children import WAIT_FOR_STDIN_CODE, PythonProcess,
 from tests.system.clusters.recipes import (
     FEATURE,
     THREE_SEAT_TRIAD,
-    assert_released_as_documented,
+    assert_seats_checked_in,
+    assert_seats_expire,
     seats_in_use,
     start_module,
 )
@@ -116,9 +117,7 @@ def test_exec_as_pid_1_forwards_signals_and_releases_seat(triad: FakeTriad, tmp_
         # The application exits with 3 on SIGTERM.
         os.kill(init_pid(child), signal.SIGTERM)
         assert child.wait_for_exit() == 3
-        assert_released_as_documented(
-            triad, "`palclient exec`", "SIGTERM or another signal that can be caught"
-        )
+        assert_seats_checked_in(triad)
 
 
 def test_seat_expires_when_container_is_killed_after_grace_period(
@@ -130,7 +129,7 @@ def test_seat_expires_when_container_is_killed_after_grace_period(
         os.kill(init_pid(child), signal.SIGTERM)
         child.wait_for_line("got SIGTERM")
         os.kill(init_pid(child), signal.SIGKILL)
-        assert_released_as_documented(triad, "`palclient exec`", "SIGKILL, or the machine fails")
+        assert_seats_expire(triad)
 
 
 @pytest.mark.triad(features={FEATURE: 1})

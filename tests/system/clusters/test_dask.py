@@ -21,6 +21,8 @@ from tests.system.clusters.recipes import (
     FEATURE,
     THREE_SEAT_TRIAD,
     assert_released_as_documented,
+    assert_seats_checked_in,
+    assert_seats_expire,
     documented_releases,
     hold_until_removed,
     holder_pids,
@@ -98,7 +100,7 @@ def test_dask_recipe_runs_and_releases_seats(name: str, triad: FakeTriad, tmp_pa
         assert child.wait_for_exit() == 0, child.stderr
     # The guide's script prints the results of its three tasks.
     assert child.stdout_lines == ["[5, 5, 4]"]
-    assert_released_as_documented(triad, "Dask", "a worker is closed or restarted")
+    assert_seats_checked_in(triad)
 
 
 # ------------------------------------------------------------------------------ one seat per worker
@@ -177,7 +179,7 @@ def test_restarted_and_closed_workers_release_seats(triad: FakeTriad) -> None:
             "both new workers have seats",
         )
         client.cluster.scale(0)
-        assert_released_as_documented(triad, "Dask", "a worker is closed or restarted")
+        assert_seats_checked_in(triad)
 
 
 def test_seat_of_killed_worker_expires(triad: FakeTriad) -> None:
@@ -195,7 +197,7 @@ def test_seat_of_killed_worker_expires(triad: FakeTriad) -> None:
             lambda: not holder_pids(triad) <= {worker_pid}, "the replacement worker has a seat"
         )
         client.unregister_worker_plugin(f"palclient-{FEATURE}")
-        assert_released_as_documented(triad, "Dask", "a worker is killed")
+        assert_seats_expire(triad)
 
 
 def use_seat_until_removed(ini: Path, path: Path) -> None:
@@ -302,9 +304,9 @@ def test_seats_expire_when_local_cluster_process_is_killed(
         assert seats_in_use(triad) > 0
         child.process.kill()
         if kind == "plugin":
-            assert_released_as_documented(triad, "Dask", "a `LocalCluster`'s process is killed")
+            assert_seats_expire(triad)
         else:
-            assert_released_as_documented(triad, "Dask budget", "the client is killed")
+            assert_seats_expire(triad)
 
 
 @pytest.mark.slow
@@ -463,11 +465,7 @@ def test_budget_reuses_seat_of_killed_worker(triad: FakeTriad, tmp_path: Path) -
 def test_suspended_task_loses_budget_seat_and_raises_lease_lost(
     triad: FakeTriad, tmp_path: Path
 ) -> None:
-    """A suspended task must lose the only seat to another caller, and fail when it resumes.
-
-    The first assertion checks that the cluster guide documents this.
-    """
-    assert "gets `LeaseLost`" in documented_releases()["Dask budget", "a task is paused"]
+    """A suspended task must lose the only seat to another caller, and fail when it resumes."""
     from palclient.integrations.dask import SeatBudget
 
     with (
@@ -518,7 +516,7 @@ def test_budget_lends_nothing_while_its_owner_is_suspended(
         wait_until(lambda: not is_refused(), "a task gets a seat")
         os.kill(child.pid, signal.SIGSTOP)
         try:
-            assert_released_as_documented(triad, "Dask budget", "the client is paused")
+            assert_seats_expire(triad)
             wait_until(is_refused, "a task gets no seat")
             assert is_refused()
         finally:

@@ -13,6 +13,8 @@ from fakeserver import FakeTriad
 from tests.system.clusters.recipes import (
     THREE_SEAT_TRIAD,
     assert_released_as_documented,
+    assert_seats_checked_in,
+    assert_seats_expire,
     seats_in_use,
     start_module,
     write_recipe,
@@ -53,7 +55,7 @@ def test_joblib_recipe_runs_and_releases_seats(triad: FakeTriad, tmp_path: Path)
     with start_module(triad, tmp_path, write_recipe("joblib_job.py", tmp_path).stem) as child:
         assert child.wait_for_exit() == 0, child.stderr
     assert child.stdout_lines == ["[5, 5, 4]"]
-    assert_released_as_documented(triad, "process pool, joblib", "the pool shuts down")
+    assert_seats_checked_in(triad)
 
 
 @pytest.mark.parametrize("pool", POOL_SCRIPTS)
@@ -70,7 +72,7 @@ def test_seats_are_released_when_worker_or_parent_is_killed(
         if victim == "worker":
             for pid in worker_pids:
                 os.kill(pid, signal.SIGKILL)
-            assert_released_as_documented(triad, "process pool, joblib", "a worker is killed")
+            assert_seats_expire(triad)
         else:
             child.process.kill()
             assert_released_as_documented(triad, "process pool, joblib", "the parent is killed")

@@ -22,6 +22,8 @@ from tests.system.clusters.recipes import (
     FEATURE,
     THREE_SEAT_TRIAD,
     assert_released_as_documented,
+    assert_seats_checked_in,
+    assert_seats_expire,
     documented_releases,
     hold_until_removed,
     seats_in_use,
@@ -105,9 +107,7 @@ def test_ray_recipe_runs_and_releases_seats(
     with start_module(triad, tmp_path, module, RAY_ADDRESS=ray_address) as child:
         assert child.wait_for_exit() == 0, child.stderr
     assert child.stdout_lines == ["[5, 5, 4]"]
-    assert_released_as_documented(
-        triad, "Ray", "an actor exits, or `palclient.integrations.ray.kill`"
-    )
+    assert_seats_checked_in(triad)
 
 
 @pytest.mark.parametrize("exit_method", ["out of scope", "palclient", "ray.kill", "SIGKILL"])
@@ -130,13 +130,9 @@ def test_terminated_actor_releases_seat(exit_method: str, triad: FakeTriad) -> N
     else:
         os.kill(pid, signal.SIGKILL)
     if exit_method in {"out of scope", "palclient"}:
-        assert_released_as_documented(
-            triad, "Ray", "an actor exits, or `palclient.integrations.ray.kill`"
-        )
+        assert_seats_checked_in(triad)
     else:
-        assert_released_as_documented(
-            triad, "Ray", "`ray.kill`, `ray.shutdown`, or a killed process"
-        )
+        assert_released_as_documented(triad, "Ray", "`ray.kill` or `ray.shutdown`")
 
 
 @pytest.mark.parametrize("loan_s", [0, -1, "30"])
@@ -166,7 +162,7 @@ def test_budget_limits_concurrency_and_reuses_seats_of_killed_tasks(triad: FakeT
         )
 
         # Two tasks crash while holding the seats, which a later task can still use.
-        assert documented_releases()["Ray budget", "a task is killed"].startswith(
+        assert documented_releases()["Ray budget", "a task is killed or paused"].startswith(
             "stays with the job"
         )
         for crashed_task in [
@@ -215,11 +211,7 @@ def test_only_newest_task_fails_renewal_when_shared_pool_shrinks(
 def test_suspended_task_loses_budget_seat_and_raises_lease_lost(
     triad: FakeTriad, tmp_path: Path
 ) -> None:
-    """A suspended task must lose the only seat to another caller, and fail when it resumes.
-
-    The first assertion checks that the cluster guide documents this.
-    """
-    assert "gets `LeaseLost`" in documented_releases()["Ray budget", "a task is paused"]
+    """A suspended task must lose the only seat to another caller, and fail when it resumes."""
     import ray
 
     from palclient.integrations.ray import SeatBudget
@@ -262,12 +254,10 @@ def test_budget_seats_expire_when_driver_exits(
         assert seats_in_use(triad) == 2
         if exit_method == "SIGKILL":
             child.process.kill()
-            assert_released_as_documented(triad, "Ray budget", "the driver is killed")
+            assert_seats_expire(triad)
         else:
             child.send_line()
-            assert_released_as_documented(
-                triad, "Ray", "`ray.kill`, `ray.shutdown`, or a killed process"
-            )
+            assert_released_as_documented(triad, "Ray", "`ray.kill` or `ray.shutdown`")
 
 
 class FlakyActorProxy:

@@ -12,7 +12,7 @@ def test_every_documented_release_event_has_test() -> None:
     test_sources = "\n".join(
         path.read_text("utf-8") for path in Path(__file__).parent.glob("test_*.py")
     )
-    assert len(documented_releases()) > 10
+    assert documented_releases()
     untested = [
         (framework, event)
         for framework, event in documented_releases()

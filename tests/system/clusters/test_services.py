@@ -15,6 +15,8 @@ from tests.support.processes.children import PythonProcess, wait_until
 from tests.system.clusters.recipes import (
     THREE_SEAT_TRIAD,
     assert_released_as_documented,
+    assert_seats_checked_in,
+    assert_seats_expire,
     holder_pids,
     seats_in_use,
     start_module,
@@ -53,7 +55,7 @@ def test_gunicorn_releases_seats_on_reload_and_shutdown(triad: FakeTriad, tmp_pa
         wait_until(lambda: len(holder_pids(triad) - old_pids) == 2, "both workers are new")
         child.process.send_signal(signal.SIGTERM)
         assert child.wait_for_exit() == 0, child.stderr
-    assert_released_as_documented(triad, "gunicorn", "a worker is stopped or reloaded")
+    assert_seats_checked_in(triad)
 
 
 def test_gunicorn_survives_until_seats_of_killed_workers_expire(
@@ -67,7 +69,7 @@ def test_gunicorn_survives_until_seats_of_killed_workers_expire(
         wait_until(lambda: len(holder_pids(triad) - old_pids) == 2, "both workers are new")
         child.process.send_signal(signal.SIGTERM)
         assert child.wait_for_exit() == 0, child.stderr
-        assert_released_as_documented(triad, "gunicorn", "a worker is killed, or exceeds `timeout`")
+        assert_seats_expire(triad)
 
 
 CALLER_SCRIPT = """
@@ -105,7 +107,7 @@ def test_celery_recipe_releases_seat_when_idle(triad: FakeTriad, tmp_path: Path)
     """A worker process checks its seat in after two seconds without a task."""
     write_recipe("celery_app.py", tmp_path)
     with run_celery(triad, tmp_path) as worker:
-        assert_released_as_documented(triad, "Celery", "a process has no task")
+        assert_seats_checked_in(triad)
         worker.process.send_signal(signal.SIGTERM)
         assert worker.wait_for_exit() == 0, worker.stderr
 
@@ -126,4 +128,4 @@ def test_seat_of_stopped_celery_worker_expires(triad: FakeTriad, tmp_path: Path)
         assert seats_in_use(triad) == 1
         worker.process.send_signal(signal.SIGTERM)
         assert worker.wait_for_exit() == 0, worker.stderr
-        assert_released_as_documented(triad, "Celery", "a worker is stopped, replaced or killed")
+        assert_released_as_documented(triad, "Celery", "a worker is stopped or replaced")

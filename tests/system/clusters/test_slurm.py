@@ -15,7 +15,8 @@ from tests.support.processes.scripts import write_python_executable
 from tests.system.clusters.recipes import (
     GUIDE_PATH,
     THREE_SEAT_TRIAD,
-    assert_released_as_documented,
+    assert_seats_checked_in,
+    assert_seats_expire,
     seats_in_use,
 )
 from tests.system.clusters.slurm import IS_INSTALLED, SlurmCluster
@@ -120,9 +121,7 @@ def test_cancelled_job_releases_seat(slurm: SlurmCluster, triad: FakeTriad, tmp_
     slurm.run("scancel", job.id)
     job.wait_for_state("CANCELLED")
     assert "got SIGTERM" in job.output()
-    assert_released_as_documented(
-        triad, "`palclient exec`", "SIGTERM or another signal that can be caught"
-    )
+    assert_seats_checked_in(triad)
 
 
 def test_seat_expires_when_cancelled_job_ignores_sigterm(
@@ -133,7 +132,7 @@ def test_seat_expires_when_cancelled_job_ignores_sigterm(
     job.wait_started()
     slurm.run("scancel", job.id)
     job.wait_for_state("CANCELLED")
-    assert_released_as_documented(triad, "`palclient exec`", "SIGKILL, or the machine fails")
+    assert_seats_expire(triad)
 
 
 def test_preempted_job_releases_seat_and_gets_another_when_requeued(
@@ -148,9 +147,7 @@ def test_preempted_job_releases_seat_and_gets_another_when_requeued(
     )
     assert slurm.wait_for_state(urgent_job_id, "FAILED") == "5:0"
     assert slurm.job_info(job.id)["Restarts"] == "1"
-    assert_released_as_documented(
-        triad, "`palclient exec`", "SIGTERM or another signal that can be caught"
-    )
+    assert_seats_checked_in(triad)
 
     # Skip the two minutes that Slurm waits before restarting a job.
     slurm.run("scontrol", "update", f"JobId={job.id}", "StartTime=now")
@@ -179,7 +176,7 @@ def test_suspended_job_loses_seat_and_fails_on_resume(
     job = SlurmJob(slurm, triad, tmp_path, "--array=1")
     job.wait_started()
     slurm.run("scontrol", "suspend", job.id)
-    assert_released_as_documented(triad, "`palclient exec`", "the job is suspended (SIGSTOP)")
+    assert_seats_expire(triad)
     slurm.run("scontrol", "resume", job.id)
     # Slurm reports "exit code:signal".
     assert job.wait_for_state("FAILED") == "1:0"
