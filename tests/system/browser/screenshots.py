@@ -81,7 +81,7 @@ def test_regenerate_console_screenshots(page, triad):
 
 
 def test_regenerate_dashboard_screenshots(browser):
-    """Rewrite the docs' screenshots, which show four holders, a dead primary and a slow master."""
+    """Rewrite the docs' screenshot, which shows four holders, a dead primary and a slow master."""
     hosts_by_user = {"ann": "pc7", "bob": "pc12", "chen": "ws-3", "dora": "pc9"}
     with ExitStack() as stack:
         triad = stack.enter_context(
@@ -97,15 +97,14 @@ def test_regenerate_dashboard_screenshots(browser):
         triad.primary.kill()
         triad.wait_until_serving(WAIT_TIMEOUT_S)
         triad.secondary.latency(0.02)
-        for scheme in ("light", "dark"):
-            page = browser.new_page(
-                viewport={"width": 1280, "height": 800},
-                color_scheme=scheme,
-                reduced_motion="reduce",
-            )
-            page.goto(control.page)
-            page.get_by_role("cell", name="dora").wait_for()
-            page.get_by_role("button", name="Heal latency latency_s=0.02", exact=True).wait_for()
-            page.screenshot(path=SCREENSHOT_DIR / f"page-{scheme}.png")
-            page.close()
+        page = browser.new_page(
+            viewport={"width": 1280, "height": 800},
+            color_scheme="light",
+            reduced_motion="reduce",
+        )
+        page.goto(control.page)
+        page.get_by_role("cell", name="dora").wait_for()
+        page.get_by_role("button", name="Heal latency latency_s=0.02", exact=True).wait_for()
+        page.screenshot(path=SCREENSHOT_DIR / "page-light.png")
+        page.close()
         wait_until(lambda: all(lease.valid for lease in leases), "the seats are held")
