@@ -29,9 +29,10 @@ pytestmark = [
     ),
 ]
 
-_, REMEDIATION, DETECTION = (
+_, SETUP, *ENDINGS = (
     block.text for block in blocks(ROOT / "docs" / "howto" / "windows-deployment.md")
 )
+REMEDIATION, DETECTION = (SETUP + ending for ending in ENDINGS)
 # The file "value" stands in for the registry of a user who is logged on.
 REDIRECT_TOOL = """
 from pathlib import Path
@@ -90,13 +91,6 @@ def run_script(
 def write_client_ini(path: Path, value: str = "27000@lic1") -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(f"[License]\nSERVERNAME={value}\n")
-
-
-def test_detection_and_remediation_scripts_search_same_paths() -> None:
-    """The other tests then need to try each path with only one of the scripts."""
-    # Everything before this flag builds the list of paths.
-    first, second = (script.partition("--every-user")[0] for script in (REMEDIATION, DETECTION))
-    assert first == second, "Use the same paths in both scripts of windows-deployment.md."
 
 
 def test_remediation_redirects_every_client_ini_but_no_unrelated_file(tmp_path: Path) -> None:
