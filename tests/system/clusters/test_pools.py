@@ -17,7 +17,6 @@ from tests.system.clusters.recipes import (
     assert_seats_expire,
     seats_in_use,
     start_module,
-    write_recipe,
 )
 
 pytestmark = [pytest.mark.real, THREE_SEAT_TRIAD]
@@ -45,14 +44,23 @@ if __name__ == "__main__":
     Parallel(n_jobs=2)(delayed(work)(number) for number in [1, 2])
 """,
 }
+JOBLIB_JOB = """
+from joblib import Parallel, delayed
+import palclient
+
+def price(portfolio):
+    with palclient.seat("RISK_IND80", wait=None, ttl=1):
+        return len(portfolio)
+
+if __name__ == "__main__":
+    print(Parallel(n_jobs=2)(delayed(price)(name) for name in ["bonds", "swaps", "cash"]))
+"""
 
 
-def test_joblib_recipe_runs_and_releases_seats(triad: FakeTriad, tmp_path: Path) -> None:
-    """Run the cluster guide's joblib script, which prints the results of its three tasks.
-
-    The guide's concurrent.futures recipes run with the other examples, in tests/project/docs.
-    """
-    with start_module(triad, tmp_path, write_recipe("joblib_job.py", tmp_path).stem) as child:
+def test_joblib_job_runs_and_releases_seats(triad: FakeTriad, tmp_path: Path) -> None:
+    """The cluster guide's concurrent.futures recipe runs in tests/project/docs."""
+    (tmp_path / "joblib_job.py").write_text(JOBLIB_JOB, encoding="utf-8")
+    with start_module(triad, tmp_path, "joblib_job") as child:
         assert child.wait_for_exit() == 0, child.stderr
     assert child.stdout_lines == ["[5, 5, 4]"]
     assert_seats_checked_in(triad)
