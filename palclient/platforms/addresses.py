@@ -11,11 +11,16 @@ DISCARD_PORT = 9
 LISTENER_TIMEOUT_S = 0.1
 
 
-def resolve_local_addresses(host: str) -> list[str]:
-    """Resolve a host name, and return only the IP addresses that belong to this machine."""
+def resolve_local_addresses(host: str, *, must_resolve: bool = False) -> list[str]:
+    """Resolve a host name, and return only the IP addresses that belong to this machine.
+
+    If the lookup fails, the result is empty, or with ``must_resolve``, OSError is raised.
+    """
     try:
         results = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
+    except (OSError, UnicodeError) as error:
+        if must_resolve and isinstance(error, OSError):
+            raise
         return []
     addresses = dict.fromkeys(str(sockaddr[0]) for *_, sockaddr in results)
     return list(filter(is_local_address, addresses))

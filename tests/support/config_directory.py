@@ -55,7 +55,9 @@ class ConfigDirectory:
 def local_addresses(monkeypatch):
     """Replace DNS with a table of this machine's addresses, by host name."""
     addresses = {"127.0.0.1": ["127.0.0.1"]}
-    monkeypatch.setattr(machine, "resolve_local_addresses", lambda host: addresses.get(host, []))
+    monkeypatch.setattr(
+        machine, "resolve_local_addresses", lambda host, **_: addresses.get(host, [])
+    )
     return addresses
 
 

@@ -35,10 +35,10 @@ async def wait_for_address(
     while not stop.is_set():
         try:
             await asyncio.to_thread(machine.resolve_listen_addresses, server, listen)
-        except ConfigError:
+        except ConfigError as error:
             if not is_waiting:
                 is_waiting = True
-                log.warning("Waiting for %s to become available as a local address.", host)
+                log.warning("Waiting for %s to become available. %s", host, error.message)
                 on_wait()
             with suppress(TimeoutError):
                 await asyncio.wait_for(stop.wait(), FAST_POLL_INTERVAL_S)

@@ -22,7 +22,9 @@ OTHER_LOOPBACK = "127.0.0.2"
 def host_addresses(monkeypatch):
     """The addresses that the server's host name resolves to. The list starts empty."""
     current_addresses = []
-    monkeypatch.setattr(machine, "resolve_local_addresses", lambda _host: list(current_addresses))
+    monkeypatch.setattr(
+        machine, "resolve_local_addresses", lambda *_, **__: list(current_addresses)
+    )
     monkeypatch.setattr(address_monitor, "FAST_POLL_INTERVAL_S", 0.05)
     return current_addresses
 

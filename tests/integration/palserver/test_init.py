@@ -139,7 +139,7 @@ def test_host_name_on_loopback_defaults_to_listening_on_all_addresses(
     A real address or an explicit loopback name keeps the default. Setups from release 0.2, which
     have --server-key or --listen in ``flags``, are left unchanged too.
     """
-    monkeypatch.setattr(machine, "resolve_local_addresses", lambda _: [address])
+    monkeypatch.setattr(machine, "resolve_local_addresses", lambda *_, **__: [address])
     monkeypatch.setattr(init, "resolve_local_addresses", lambda _: [address])
     values = {"server_key": init_and_issue_license(server, name), "listen": name}
     overrides = {flag: values[flag] for flag in flags}

@@ -147,7 +147,7 @@ def test_reinstall_with_unusable_settings_leaves_service_untouched(
     ini.write_text("[palserver]\n")
     monkeypatch.setattr(
         "palserver.config.host.machine.resolve_local_addresses",
-        lambda host: [HOST] if host == HOST else [],
+        lambda host, **_: [HOST] if host == HOST else [],
     )
 
     with socket.create_server((HOST, 0)) as occupied_socket:

@@ -3,11 +3,13 @@
 import errno
 import io
 import os
+import socket
 from unittest.mock import Mock
 
 import pytest
 
 from palclient import ConfigError, LicenseFile, ServerLine
+from palclient.platforms.addresses import resolve_local_addresses
 from palserver.config.host import machine
 from palserver.model.addresses import DEFAULT_PORTS
 
@@ -90,6 +92,17 @@ def test_wildcard_address_needs_no_lookup(address):
 def test_unusable_listen_address_is_rejected(listen, message):
     with pytest.raises(ConfigError, match=message):
         machine.resolve_listen_addresses(make_line(), listen)
+
+
+@pytest.mark.parametrize("listen, advice", [(None, "SERVER line"), ("5@lic1", "0.0.0.0:5 ")])
+def test_failed_lookup_is_not_reported_as_another_machine(monkeypatch, listen, advice):
+    failure = socket.gaierror(socket.EAI_AGAIN, "Temporary failure")
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=failure))
+    monkeypatch.setattr(machine, "resolve_local_addresses", resolve_local_addresses)
+    with pytest.raises(ConfigError, match=r"the DNS lookup failed \(Temporary failure") as exc_info:
+        machine.resolve_listen_addresses(make_line(), listen)
+    assert "hosts file" in exc_info.value.advice
+    assert advice in exc_info.value.advice
 
 
 @pytest.mark.parametrize(
