@@ -29,7 +29,8 @@ FAULT_S = TTL_S + 2
 RECOVERY_S = TTL_S / 3 + 2
 """A fault lasts longer than the TTL, and every holder renews once during the recovery."""
 POLL_INTERVAL_S = 0.1
-LATENCY_SAMPLES = 100
+LATENCY_ROUNDS = 30
+ROUND_SAMPLES = 10
 
 HEADING = """\
 | system | checkout + check-in | outage, killed | outage, frozen | errors | seats lost | excess |
@@ -42,6 +43,21 @@ def measure_latency_s(client):
     assert client.checkout("MANY")
     client.checkin()
     return time.monotonic() - started_at
+
+
+def measure_latencies_s(system_classes):
+    """Return each system's median latency. They take turns, since the machine's speed varies."""
+    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+        clients = {}
+        for system_class in system_classes:
+            system = system_class(Path(directory, system_class.name), stack)
+            system.wait_for_leader()
+            clients[system_class] = stack.enter_context(closing(system.new_client()))
+        samples = {system_class: [] for system_class in system_classes}
+        for _ in range(LATENCY_ROUNDS):
+            for system_class, client in clients.items():
+                samples[system_class] += [measure_latency_s(client) for _ in range(ROUND_SAMPLES)]
+    return {system_class: median(times_s) for system_class, times_s in samples.items()}
 
 
 def measure_outage_s(client, stop_event, counts):
@@ -103,16 +119,12 @@ def run_episode(system, fault, counts):
         return outage.result()
 
 
-def measure_system(system_class, episodes):
-    """Measure one system's latency and outages, and return its row of the Markdown table."""
+def measure_system(system_class, latency_s, episodes):
+    """Measure one system's outages, and return its row of the Markdown table."""
     counts = Counter()
+    cells = [f"{latency_s * 1000:.1f} ms"]
     with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
         system = system_class(Path(directory), stack)
-        system.wait_for_leader()
-        with closing(system.new_client()) as client:
-            cells = [
-                f"{median(measure_latency_s(client) for _ in range(LATENCY_SAMPLES)) * 1000:.1f} ms"
-            ]
         for fault in FAULTS:
             outages = [run_episode(system, fault, counts) for _ in range(episodes)]
             cells.append(f"{median(outages):.1f} s")
@@ -125,12 +137,13 @@ def main():
     parser = argparse.ArgumentParser(prog="python -m benchmarks.compare")
     parser.add_argument("--episodes", type=int_at_least(1), default=3, help="episodes per fault")
     episodes = parser.parse_args().episodes
+    latencies_s = measure_latencies_s([system for system in SYSTEMS if not system.missing_tools])
     sys.stdout.write(f"{HEADING}\n")
     for system_class in SYSTEMS:
         row = (
             f"| {system_class.name} | needs {system_class.missing_tools} |"
             if system_class.missing_tools
-            else measure_system(system_class, episodes)
+            else measure_system(system_class, latencies_s[system_class], episodes)
         )
         sys.stdout.write(f"{row}\n")
         sys.stdout.flush()
