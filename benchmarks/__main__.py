@@ -16,6 +16,7 @@ from benchmarks import (
     baseline,
     baseline_history,
     baseline_server,
+    baseline_triad,
     campus,
     inputs,
     keep_names,
@@ -63,6 +64,7 @@ PARTS: dict[str, Callable[[int], Sequence[TimingRow | ValueRow]]] = {
     "baseline-history": baseline_history.measure_year,
     "baseline-warm": baseline.measure_warm_calls,
     "baseline-server": baseline_server.measure_checkouts,
+    "baseline-triad": baseline_triad.measure_checkouts,
 }
 
 
