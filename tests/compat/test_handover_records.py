@@ -10,8 +10,9 @@ from datetime import UTC, datetime
 
 import pytest
 
-from palserver.triad.election.handover import HandoverPolicy, handover_warnings
+from palserver.triad.election.handover import HandoverPolicy
 from palserver.triad.election.roster import ClusterState, PublishedServerInfo
+from palserver.triad.election.selection_warnings import selection_warnings
 from palserver.triad.replication.lineage import SeatTableLineage, WriteId
 from tests.support.releases import (
     HANDOVER_RELEASES,
@@ -61,7 +62,7 @@ def test_standby_warns_that_released_master_stepped_aside(fixture_dir):
     primary = read_server_info(fixture_dir / "stepped-aside.json")
     secondary = read_server_info(fixture_dir / "stranded.json")
     cluster = ClusterState(local=secondary, other_servers={primary.server: primary})
-    [warning] = handover_warnings(cluster)
+    [warning] = selection_warnings(cluster)
     assert warning.startswith(f"{primary.name} stepped aside")
 
 
@@ -70,5 +71,5 @@ def test_warning_gives_released_masters_time_of_return(fixture_dir):
     path = fixture_dir / "stepped-aside.json"
     returns_at = datetime.fromtimestamp(json.loads(path.read_text())["earliest_return_s"], UTC)
     primary = replace(read_server_info(path), primary_is_master=True)
-    [warning] = handover_warnings(ClusterState(local=primary))
+    [warning] = selection_warnings(ClusterState(local=primary))
     assert f"at {returns_at:%Y-%m-%d %H:%M:%S} UTC at the earliest" in warning

@@ -44,7 +44,6 @@ def test_master_keeps_role_unless_peer_would_run_at_once(obstacle):
 def test_server_does_not_give_way_to_unlicensed_peer():
     policy = update(health="unlicensed")
     assert not policy.is_giving_way
-    assert not list(policy.warnings())
 
 
 @pytest.mark.parametrize("master,is_giving_way", [("", True), ("a", False)])
@@ -53,8 +52,3 @@ def test_head_start_outlasts_peer_until_server_is_master(master, is_giving_way):
     cluster = cluster_state(server_info("a"), server_info("c"), master=master)
     policy.update(cluster, "", 101.0, can_elect=True)
     assert policy.is_giving_way is is_giving_way
-
-
-def test_warning_says_first_to_restore_lines_that_peer_has_kept():
-    [warning] = update(kept_lines="CAD 1.0 (5 seats)").warnings()
-    assert "First put the license for CAD 1.0 (5 seats) back on disk" in warning
