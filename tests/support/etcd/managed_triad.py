@@ -95,7 +95,7 @@ def running_etcd_pids(node):
 
 def wait_until_healthy(triad):
     """Wait until all servers and etcd members are serving, so that any one machine may fail."""
-    triad.wait_until_serving()
+    triad.wait_for_normal_failover()
 
     def member_is_serving(node):
         """Return whether the node's etcd member serves a read of an arbitrary key."""

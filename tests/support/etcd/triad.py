@@ -7,6 +7,7 @@ from http.client import HTTPException
 from pathlib import Path
 
 from palserver.model.roles import ROLES
+from palserver.triad.election.slow_mode import RECHECK_INTERVAL_S, SLOW_MODE_WARNING
 from tests.support.etcd.cluster import HOST, RestartableProcess, free_port
 from tests.support.processes.children import PythonProcess, wait_until
 from tests.support.processes.servers import ProtocolClient, new_checkout_id, run_palserver
@@ -14,6 +15,8 @@ from tests.support.releases import SourceTree
 from tests.system.chaos.client_process import StuckError
 
 TRIAD_TIMEOUT_S = 90.0
+SLOW_MODE_TIMEOUT_S = 2.5 * RECHECK_INTERVAL_S
+"""Lets a server in slow mode time its writes twice."""
 
 
 class TriadServer(RestartableProcess, ProtocolClient):
@@ -46,8 +49,18 @@ class TriadServer(RestartableProcess, ProtocolClient):
             assert self.status()["software"] == f"palserver/{version}"
 
     def warnings(self):
-        """Return the warnings in the server's status, joined into one string."""
-        return " ".join(warning["text"] for warning in self.try_status().get("warnings", ()))
+        """Return the warnings in the server's status, joined into one string.
+
+        The one about slow mode is omitted, because a busy machine can cause it in any test.
+        """
+        return " ".join(text for text in self._warning_texts() if SLOW_MODE_WARNING not in text)
+
+    def is_in_slow_mode(self):
+        """Whether the server's status reports slow mode."""
+        return any(SLOW_MODE_WARNING in text for text in self._warning_texts())
+
+    def _warning_texts(self):
+        return [warning["text"] for warning in self.try_status().get("warnings", ())]
 
 
 class PalserverTriad:
@@ -122,7 +135,7 @@ class PalserverTriad:
         """Start or restart servers, by default all; return the master."""
         for node in nodes or self.nodes:
             node.restart()
-        master = self.wait_until_serving()
+        master = self.wait_for_normal_failover()
         for node in nodes or self.nodes:
             node.assert_selected_version()
         return master
@@ -172,11 +185,29 @@ class PalserverTriad:
             lambda states: sorted(states) == ["master", *["standby"] * (len(states) - 1)], timeout
         )
 
+    def wait_for_normal_failover(self):
+        """Wait until the triad serves outside slow mode, and return the master.
+
+        A busy machine can put a starting server into slow mode, where a failover outlasts a
+        client's default timeout.
+        """
+        deadline = time.monotonic() + SLOW_MODE_TIMEOUT_S
+        while True:
+            master = self.wait_until_serving()
+            if not any(node.is_in_slow_mode() for node in self._responsive_nodes()):
+                return master
+            if time.monotonic() > deadline:
+                raise StuckError("slow mode does not end; this machine is too busy")
+            time.sleep(1)
+
+    def _responsive_nodes(self):
+        return [node for node in self.nodes if node.is_running and not node.is_frozen]
+
     def _wait_for_states(self, is_ready, timeout):
         """Poll the running servers until ``is_ready(states)`` is true, and return the master."""
         deadline = time.monotonic() + timeout
         while True:
-            nodes = [node for node in self.nodes if node.is_running and not node.is_frozen]
+            nodes = self._responsive_nodes()
             states = [node.try_status().get("state", "") for node in nodes]
             if is_ready(states):
                 return nodes[states.index("master")]

@@ -12,7 +12,9 @@ from pathlib import Path
 
 import pytest
 
+from palserver.triad.election.slow_mode import SLOW_MODE_WARNING
 from tests.support.etcd.cluster import ETCD, ETCD_SEARCH_PATH, RestartableProcess
+from tests.support.etcd.triad import SLOW_MODE_TIMEOUT_S
 from tests.support.processes.children import PythonProcess, clean_environment, wait_until
 from tests.system.hosts.machines import create_network, namespace_skip_reason
 from tools.markdown import ROOT, blocks
@@ -216,7 +218,13 @@ def test_seat_survives_killing_freezing_or_unplugging_any_machine(hosts):
 
         # The healthy triad's status matches the output shown in the guide.
         status = guide_block("palclient status")
-        # On a busy machine there may have been another election.
+        # On a busy machine, there may have been slow mode, or another election.
+        wait_until(
+            lambda: SLOW_MODE_WARNING not in " ".join(hosts["pc1"].run(status.text).split()),
+            "slow mode ends",
+            SLOW_MODE_TIMEOUT_S,
+        )
+        wait_until_served(client, master="lic1", lic2="standby", lic3="standby")
         assert (
             re.sub(r"term \d+", "term 1", hosts["pc1"].run(status.text)) == status.expected_output
         )
