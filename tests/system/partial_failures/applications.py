@@ -33,11 +33,14 @@ def omit_relay_header():
 
 def run_new_application(servers):
     """Check out a seat with a new client, and report the granting master or the error."""
+    started_at = time.monotonic()
     try:
         with Client(servers) as client, client.checkout("SPARE") as lease:
             report("granted", time.monotonic(), (lease.master.host, lease.term))
+            report("start-of-granted", started_at)
     except PalError as error:
         report("failed", time.monotonic(), str(error))
+        report("start-of-failed", started_at)
 
 
 def compete(servers):

@@ -4,6 +4,7 @@ import pytest
 
 from tests.support.etcd.cluster import ETCD
 from tests.system.hosts.machines import namespace_skip_reason
+from tests.system.partial_failures.faults import use_slow_disk
 from tests.system.partial_failures.triad import MultiHostTriad
 
 
@@ -25,12 +26,18 @@ def triad(tmp_path, ttl_s):
 
 
 @pytest.fixture
+def disks(triad):
+    """Each server's disk, which its etcd member shares."""
+    return {server: use_slow_disk(triad, server) for server in triad.servers}
+
+
+@pytest.fixture
 def watch(record_property):
     """Return a function that calls `ClientWorkload.watch` and records its outcome."""
 
     def watch_and_record(workload, **limits):
         outcome = workload.watch(**limits)
-        record_property("gap", f"{outcome.gap_s:5.1f} s, {outcome.lost_leases} leases lost")
+        record_property("gap", outcome.describe())
         return outcome
 
     return watch_and_record

@@ -9,6 +9,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import pytest
 
@@ -19,6 +20,7 @@ from tests.system.partial_failures.triad import ETCD_PORT, LICENSE_PORT, POOL_SE
 TO_LICENSE_PORT = f"tcp dport {LICENSE_PORT}"
 TO_ETCD_PORTS = f"tcp dport {ETCD_PORT}-{ETCD_PORT + 1}"
 REJECT = "reject with tcp reset"
+CGROUP_PERIOD_US = 100_000
 
 
 def _run(*command):
@@ -199,6 +201,27 @@ def starve_cpu(triad, server):
             os.kill(pid, signal.SIGCONT)
 
     _repeat(triad, stall, pause_s=0.05)
+
+
+def limit_cpu(triad, server, cores):
+    """Move the running server and its etcd member to a new cgroup with a share of a core."""
+    root = Path("/sys/fs/cgroup")
+    is_version_2 = (root / "cgroup.controllers").exists()
+    group = (root if is_version_2 else root / "cpu") / server.machine.namespace
+
+    def remove_group():
+        wait_for(lambda: not (group / "cgroup.procs").read_text(), "the cgroup is empty")
+        group.rmdir()
+
+    try:
+        group.mkdir()
+        triad.final_cleanup.callback(remove_group)
+        quota_file = group / ("cpu.max" if is_version_2 else "cpu.cfs_quota_us")
+        quota_file.write_text(str(round(cores * CGROUP_PERIOD_US)))
+    except OSError as error:
+        pytest.skip(f"cannot limit the CPU time here: {error}")
+    for pid in server.pid, started_etcd_pids(server)[-1]:
+        (group / "cgroup.procs").write_text(str(pid))
 
 
 # --- Disk ---

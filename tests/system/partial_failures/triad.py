@@ -16,6 +16,7 @@ from palserver.triad.configuration import load_client_tls
 from palserver.triad.etcd.member_config import DEFAULT_PORT as ETCD_PORT
 from tests.support.etcd.cluster import ETCD, ETCD_SEARCH_PATH, RestartableProcess
 from tests.support.etcd.managed_triad import running_etcd_pids
+from tests.support.etcd.triad import SLOW_MODE_TIMEOUT_S
 from tests.system.hosts.machines import create_network, enter_namespace
 
 LICENSE_PORT = 27000
@@ -23,6 +24,8 @@ SERVER_HOSTS = ("lic1", "lic2", "lic3")
 CLIENT_HOSTS = ("pc1", "pc2")
 SERVERNAME = ",".join(f"{LICENSE_PORT}@{host}" for host in SERVER_HOSTS)
 POOL_SEATS = 4
+DEFAULT_TTL_S = 120
+NORMAL_FAILOVER_S = 6.5
 
 WAIT_TIMEOUT_S = 120.0
 POLL_INTERVAL_S = 0.5
@@ -47,7 +50,8 @@ class ServerMachine(RestartableProcess):
         # Linux shares the CPU among sessions, so setsid keeps etcd from starving the server.
         command = machine.command(
             *("setsid", sys.executable, "-m", "palserver", "run", "--license", self.license_file),
-            *("--state-dir", self.state_dir, "--ttl", ttl_s),
+            *("--state-dir", self.state_dir),
+            *(() if ttl_s == DEFAULT_TTL_S else ("--ttl", ttl_s)),
         )
         super().__init__(command, directory)
         self.environment["PATH"] = os.pathsep.join([str(Path(ETCD).parent), ETCD_SEARCH_PATH])
@@ -196,6 +200,18 @@ class MultiHostTriad:
         for server in self.servers:
             server.restart()
         self.wait_for_states("master", "standby", "standby")
+        # A busy machine can put a starting server into slow mode.
+        self.wait_for_normal_failover()
+        self.wait_for_states("master", "standby", "standby")
+
+    def wait_for_normal_failover(self, timeout_s=SLOW_MODE_TIMEOUT_S):
+        """Wait until no server is in slow mode."""
+
+        def is_normal():
+            times_s = {server.status().get("failover_s") for server in self.servers}
+            return times_s == {NORMAL_FAILOVER_S}
+
+        wait_for(is_normal, "the failover time is normal", timeout_s)
 
     def wait_for_states(self, *states):
         """Wait until the three servers report these states."""

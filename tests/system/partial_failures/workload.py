@@ -32,6 +32,10 @@ class WorkloadResult(NamedTuple):
     lost_leases: int
     extra_grants: int
 
+    def describe(self):
+        """Return the figures for the table at the end of a run."""
+        return f"{self.gap_s:5.1f} s, {self.lost_leases} leases lost"
+
     def assert_served(self, max_gap_s):
         """Check that checkouts resumed in time, and that the holders kept their seats."""
         assert self.gap_s <= max_gap_s, self
@@ -72,11 +76,22 @@ class ClientWorkload:
         time.sleep(min_s)
         while time.monotonic() < since + max_s and not self._is_steady(since):
             time.sleep(POLL_INTERVAL_S)
+        gap_start, gap_end = self.longest_gap(self._started_at)
         return WorkloadResult(
-            gap_s=max(end - start for start, end in self._gaps(self._started_at)),
+            gap_s=gap_end - gap_start,
             lost_leases=len(self.times_of("lost")),
             extra_grants=len(self.times_of("overdrawn")),
         )
+
+    def longest_gap(self, since):
+        """Return the start and end of the longest time without a checkout, from ``since`` on."""
+        return max(self._gaps(since), key=lambda gap: gap[1] - gap[0])
+
+    def count_starts(self, outcome, since):
+        """Count the applications that were "granted" or "failed", except in the longest gap."""
+        gap_start, gap_end = self.longest_gap(since)
+        starts = self.times_of(f"start-of-{outcome}")
+        return sum(at > since and not gap_start < at < gap_end for at in starts)
 
     def _gaps(self, since):
         """Return the (start, end) intervals between successful checkouts, from ``since`` to now."""
