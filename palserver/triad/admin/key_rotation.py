@@ -37,11 +37,7 @@ RESTART_TIMEOUT_S = 20.0
 
 
 async def compare_server_keys(node: TriadNode, files: LoadedConfigFiles) -> ChangeImpact:
-    """Report the server public keys that the new license in ``files`` adds or removes.
-
-    etcd accepts only machines whose key is in the license. Removing a running server's key would
-    lock it out, so that is also reported as a problem, which requires ``--force``.
-    """
+    """Report the server keys that a new license adds or removes, and any lockout as a problem."""
     current = node.files
     if not (current.etcd_keys and files.etcd_keys):
         return ChangeImpact([], [], [])

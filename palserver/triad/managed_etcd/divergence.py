@@ -63,11 +63,7 @@ def have_diverged(local: MemberState, peer: MemberState) -> bool:
 
 
 def _can_precede(earlier: MemberState, later: MemberState) -> bool:
-    """Return whether ``later`` could have evolved from ``earlier`` in the same etcd history.
-
-    Each server periodically writes an increasing number to its own etcd key, its checkpoint. If one
-    has vanished, decreased or changed retroactively, the two etcd members have diverged.
-    """
+    """Return whether ``later`` could have evolved from ``earlier`` in the same etcd history."""
     if not earlier.checkpoints.keys() <= later.checkpoints.keys():
         return False
     for name, checkpoint in later.checkpoints.items():

@@ -78,14 +78,13 @@ class DivergenceMonitor:
     """
 
     def __init__(self, data_dir: Path) -> None:
-        """Set up the state for detecting that the local etcd member's data has diverged."""
         self._path = data_dir / STATE_FILE
         self._lock = asyncio.Lock()
         self._started_at = clock.elapsed_s()
         self._next_hash_at = self._started_at
-        self.get_prefix: Callable[[], str | None] = lambda: None  # The triad's etcd key prefix.
-        self.is_isolated = False  # The member conflicts with both peers, and must not run.
-        self.is_outdated = False  # It was merely rolled back, so it can safely be replaced.
+        self.get_prefix: Callable[[], str | None] = lambda: None
+        self.is_isolated = False
+        self.is_outdated = False
         # The peers whose data differs from ours, according to checkpoints or to database hashes.
         self._checkpoint_conflicts: set[str] = set()
         self._hash_conflicts: set[str] = set()
@@ -287,7 +286,6 @@ async def _read_state(etcd: EtcdClient, member: EtcdMember, prefix: str) -> Memb
 def _parse_state(
     etcd: EtcdClient, prefix: str, response: Json, *, is_linearizable: bool
 ) -> MemberState:
-    """Parse an etcd response into the state that is compared to detect diverged members."""
     checkpoints = {
         key.removeprefix(CHECKPOINTS): Checkpoint(int(entry.value), entry.mod_revision)
         for key, entry in etcd.parse_entries(response).items()
@@ -301,10 +299,7 @@ def _parse_state(
 
 
 async def _write_checkpoint(etcd: EtcdClient, local: EtcdMember, state: MemberState) -> MemberState:
-    """Increase this server's checkpoint in etcd. Return the new state, or ``state`` on failure.
-
-    The checkpoint is a marker key that the members compare to detect diverged data.
-    """
+    """Increase this server's checkpoint in etcd. Return the new state, or ``state`` on failure."""
     etcd = etcd.with_prefix(state.prefix)
     key = CHECKPOINTS + local.name
     previous = state.checkpoint_number(local.name)

@@ -54,7 +54,6 @@ class LocalSeatTableCopy:
             self.lineage = self._open()
 
     def _open(self) -> SeatTableLineage:
-        """Open or create the database, check its integrity, and return its write history."""
         create_private_database(self._path)
         self._db = sqlite3.connect(self._path)
         self._db.executescript(

@@ -60,7 +60,6 @@ class SeatTableReplica:
     def __init__(
         self, etcd: EtcdClient, local_copy: LocalSeatTableCopy, tombstone_ttl_s: float
     ) -> None:
-        """Create a replica that has not loaded the seat table from etcd yet."""
         self._etcd = etcd
         self._local_copy = local_copy
         self._tombstone_ttl_s = tombstone_ttl_s
