@@ -266,6 +266,67 @@ def test_usage_of_large_pool_is_readable_on_phone_without_mouse(page, server):
     assert fits_viewport_width(page)
 
 
+@pytest.mark.parametrize("width", [360, 600])
+def test_days_keep_header_and_whole_figures_while_scrolling(page, server, width):
+    set_password(server)
+    server.start()
+    store_usage(server.state_dir, *(make_usage(day=day, limit=60) for day in range(1, 31)))
+    page.set_viewport_size({"width": width, "height": 700})
+    open_console(page, server, "/console/usage?since=2030-03-01&until=2030-03-31")
+    log_in(page)
+    page.get_by_text("By day", exact=True).click()
+    assert page.get_by_text("Scroll sideways for more columns").is_visible()
+
+    days = page.locator(".days")
+    for offset in 60, 170, 2000:
+        days.evaluate("(days, offset) => days.scrollTo(offset, 2000)", offset)
+        fixed, *others = (header.bounding_box() for header in days.locator("th").all())
+        assert min(abs(box["x"] - fixed["x"] - fixed["width"]) for box in others) < 2
+        assert fixed["y"] == pytest.approx(days.bounding_box()["y"], abs=2)
+    assert others[0]["x"] < fixed["x"]
+    assert days.evaluate("days => days.scrollTop") > 0
+    assert fits_viewport_width(page)
+
+
+def test_usage_explains_licensed_seats_on_day_of_cut(page, server):
+    server.write_license(F="permanent 60")
+    set_password(server)
+    server.start().checkout()
+    server.write_license(F="permanent 10")
+    assert server.run_command("reread").returncode == 0
+    open_console(page, server, "/console/usage")
+    log_in(page)
+    assert page.locator("table.totals td.n").first.inner_text().strip() == "60"
+    page.get_by_text("What the columns mean").click()
+    assert "most seats that were licensed at any time" in page.locator("dd").first.inner_text()
+
+
+def test_name_on_list_that_is_too_long_is_replaced_without_override(page, server):
+    server.write_license(F="permanent 3 USER_BASED")
+    options = server.license_file.with_name(f"{server.vendor}.opt")
+    options.write_text("INCLUDE F USER leo,ann,bob,cy\n")
+    set_password(server)
+    server.start("--ttl", "3600")
+    for user in "leo", "ann", "bob":
+        server.checkout(user=user)
+    options.write_text("INCLUDE F USER nia,leo,ann,bob\n")
+    open_console(page, server, "/console/reread")
+    log_in(page)
+    page.get_by_label("Reread despite these problems").wait_for()
+
+    options.write_text("INCLUDE F USER ann,bob,cy,nia\n")
+    page.get_by_role("link", name="Preview again").click()
+    wait_for_text(page, "leo@pc7. This user keeps the seat until")
+    assert page.get_by_role("checkbox").count() == 0
+    page.get_by_role("button", name="Reread now").click()
+    wait_for_text(page, "The files have been reloaded")
+
+    # The guide says where to find the end of the leaver's lease.
+    assert server.checkout(user="cy").status == 201
+    page.get_by_role("link", name="Events").click()
+    assert "return" in page.get_by_role("row", name="A named user needed").inner_text()
+
+
 def test_administrator_replaces_named_user_on_phone(page, server):
     server.write_license(F="permanent 3 USER_BASED BORROW", G="permanent 1")
     options = server.license_file.with_name(f"{server.vendor}.opt")
