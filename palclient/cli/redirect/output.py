@@ -24,12 +24,12 @@ from palclient.cli.output import (
     print_message,
     print_result,
     print_table,
-    quote_argument,
 )
 from palclient.cli.redirect.overview import FULL_REPORT_HINT, MAX_LINES_PER_KIND
 from palclient.config.flexnet_settings import Outranking
 from palclient.errors import ConfigError, explain
 from palclient.formats.registry_names import is_value_path
+from palclient.messages.commands import quote_argument
 from palclient.messages.secrecy import hide_secrets
 from palclient.redirect.discovery import get_host_or_directory, is_unc
 from palclient.redirect.results import (

@@ -122,7 +122,8 @@ class BorrowRequestSender:
                     except ClientClosed:
                         raise
                     except Exception as error:  # noqa: BLE001 - custom transports can raise anything
-                        logs.write("debug", "A borrow operation failed, retrying: %s", error)
+                        message = getattr(error, "message", error)  # Without advice to act.
+                        logs.write("debug", "A borrow operation failed, retrying: %s", message)
                     # The servers may have moved, so check the configuration for new addresses.
                     self.session.config_monitor.on_background_timeout()
                     now = monotonic()
