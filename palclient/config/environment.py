@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections import ChainMap
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from palclient.platforms.directories import (
@@ -30,27 +28,8 @@ class Environment(NamedTuple):
     registry: Callable[[], tuple[tuple[str, str], ...]]
 
 
-# Not a context variable, because the configuration is read on other threads.
-_overrides: list[Environment] = []
-
-
-@contextmanager
-def override_environment(directory: str | None, variables: dict[str, str]) -> Iterator[None]:
-    """Make a command search for settings as the application in ``directory`` does."""
-    environment = get_environment()._replace(environ=ChainMap(variables, os.environ))
-    if directory is not None:
-        environment = environment._replace(application_directory=lambda: directory)
-    _overrides.append(environment)
-    try:
-        yield
-    finally:
-        _overrides.remove(environment)
-
-
 def get_environment() -> Environment:
     """Return the environment of this process."""
-    if _overrides:
-        return _overrides[-1]
     return Environment(
         environ=os.environ,
         application_directory=find_application_directory,

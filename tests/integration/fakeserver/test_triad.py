@@ -553,7 +553,7 @@ def test_fakeserver_command_prints_servername_and_exits_on_signal() -> None:
         section = process.stdout.readline()
         servername_line = process.stdout.readline()
         port = int(servername_line.removeprefix("SERVERNAME=").partition("@")[0])
-        assert section == "[Network]\n"
+        assert section == "[License]\n"
 
         socket.create_connection(("127.0.0.1", port), timeout=REQUEST_TIMEOUT_S).close()
         request_shutdown(process)

@@ -357,7 +357,7 @@ def test_access_key_is_printed_as_ini_setting_and_enforced(tmp_path, command):
             child.wait_for_line(prefix) for prefix in ("SERVERNAME=", "LICENSE_ACCESS_KEY=")
         ]
         ini = tmp_path / "a.ini"
-        ini.write_text("\n".join(["[Network]", *ini_lines]))
+        ini.write_text("\n".join(["[License]", *ini_lines]))
 
         with Client(ini=ini) as client, client.checkout("X", timeout=WAIT_TIMEOUT_S) as lease:
             assert lease.valid
