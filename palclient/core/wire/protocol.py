@@ -53,11 +53,10 @@ POOL_FULL_REASONS = frozenset({"seats-taken", "over-max", "reserved"})
 REMOVED = "removed"
 # A missing or wrong access key. A node that is not master reports it in term 0.
 UNAUTHORIZED = "unauthorized"
-# The titles of "not-included" and "over-max" for a feature with named users. Released servers send
-# them, so they must never be reworded.
-NAMED_MESSAGE_KEYS = {
-    "The user is not a licensed named user": "not-named",
-    "The named user's seat is in use": "named-seat-in-use",
+# For each denial that can concern a named user: the field that only then exists, and a message key.
+_NAMED_DENIALS = {
+    "not-included": ("left_out", "not-named"),
+    "over-max": ("host", "named-seat-in-use"),
 }
 
 
@@ -192,6 +191,7 @@ class ErrorReply(NamedTuple):
     queued: int = 0
     may_have_acted: bool = False
     host: str = ""  # The computer that has a named user's seat.
+    named_key: str = ""  # The `message_key` of a named user's denial.
 
     @property
     def description(self) -> str:
@@ -201,8 +201,7 @@ class ErrorReply(NamedTuple):
     @property
     def message_key(self) -> str:
         """The key of the text that explains this denial to an end user."""
-        key = choose_message_key(self.name, self.in_use, self.total)
-        return NAMED_MESSAGE_KEYS.get(self.title, key)
+        return self.named_key or choose_message_key(self.name, self.in_use, self.total)
 
     @property
     def is_master(self) -> bool | None:
@@ -578,9 +577,11 @@ def _read_problem(sender: NodeInfo, body: Mapping[str, Any], status: int) -> Err
     problem_type = read_printable(body, "type")
     if not problem_type.startswith(PROBLEM_PREFIX):
         raise make_field_error("type", f"a URN starting with {PROBLEM_PREFIX}", problem_type)
+    name = problem_type.removeprefix(PROBLEM_PREFIX)
+    named_field, named_key = _NAMED_DENIALS.get(name, ("", ""))
     return ErrorReply(
         sender=sender,
-        name=problem_type.removeprefix(PROBLEM_PREFIX),
+        name=name,
         status=status,
         code=read_optional(body, "code", read_int),
         title=read_printable(body, "title", ""),
@@ -592,6 +593,7 @@ def _read_problem(sender: NodeInfo, body: Mapping[str, Any], status: int) -> Err
         queued=_read_queued_count(body),
         may_have_acted=body.get("may_have_acted") is True,
         host=read_printable(body, "host", ""),
+        named_key=named_key if named_field in body else "",
     )
 
 

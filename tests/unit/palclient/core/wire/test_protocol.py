@@ -542,3 +542,18 @@ def test_reclaim_requests_ttl_of_original_checkout() -> None:
         decode_body(CHECKOUT, grant_body("id-1")).grant, replace(CHECKOUT, ttl_s=30.0), sent_at=0.0
     )
     assert json.loads(encode(record.build_claim_request()).body).get("ttl_s") == 30.0
+
+
+@pytest.mark.parametrize(
+    "name, fields, message_key",
+    [
+        ("over-max", {"host": "pc1"}, "named-seat-in-use"),
+        ("over-max", {}, "over-max"),
+        ("not-included", {"left_out": False}, "not-named"),
+        ("not-included", {"left_out": True}, "not-named"),
+        ("not-included", {"host": "pc1"}, "not-included"),
+    ],
+)
+def test_named_user_denial_is_recognized_under_any_title(name, fields, message_key) -> None:
+    reply = decode_body(CHECKOUT, problem_body(name, **fields) | {"title": "Reworded"}, 409)
+    assert reply.message_key == message_key
