@@ -7,6 +7,7 @@ import pytest
 from fakeserver import FakeTriad
 from palclient import Client, cli
 from palclient.cli.redirect import borrowed_seats
+from palclient.config import find_servername
 from palclient.models import Holder
 from palclient.usage import FeatureUsage, SeatHolder
 from tests.support.ports import unreachable_servername
@@ -131,6 +132,7 @@ def test_note_counts_suite_once_and_ignores_lingering_seats():
     # The expiry doubles as the checkout ID, so `early` is one checkout of a suite and its
     # component. The seat without an expiry is lingering, not borrowed.
     note = borrowed_seats.describe_borrowed_seats(
-        "1@a", [make_usage("A", early, late, ""), make_usage("SUITE", early)]
+        find_servername(servers="1@a"),
+        [make_usage("A", early, late, ""), make_usage("SUITE", early)],
     )
     assert "2 borrowed checkouts (2 seats of A, 1 seat of SUITE), expiring by 2030-01-09" in note

@@ -27,6 +27,7 @@ from tests.support.processes.children import (
     WAIT_TIMEOUT_S,
     clean_environment,
 )
+from tests.support.processes.servers import ServerProcess
 from tests.support.stubs import faulty_servers
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -921,3 +922,26 @@ def test_zipapp_runs_commands_without_installed_packages(
     help_text = run_zipapp("--help").stdout
     assert "usage: python3 one.pyz" in help_text
     assert "Other commands: " in " ".join(help_text.split())
+
+
+@pytest.mark.parametrize("flags", [(), ("--check",)])
+def test_unselected_values_are_listed(redirect_cli: RedirectCommandRunner, flags) -> None:
+    """A client that names the old server by its address fails when that server stops."""
+    redirect_cli.write_ini("done.ini", OLD_INI.replace(OLD_TRIAD, NEW_TRIAD))
+    for name in ("a.ini", "b.ini"):
+        redirect_cli.write_ini(name, OLD_INI.replace(OLD_TRIAD, "27000@192.0.2.7"))
+    result = redirect_cli("--from-host", "old1", "--to", NEW_TRIAD, *flags, ".")
+    assert result.code == 0
+    [line] = [line for line in result.out.splitlines() if line.startswith("not selected")]
+    assert re.fullmatch(r"not selected: '27000@192.0.2.7' \(2 files, such as .*[ab].ini\)", line)
+
+
+@pytest.mark.real
+@pytest.mark.long
+def test_verify_prints_server_warning_once(redirect_cli: RedirectCommandRunner, tmp_path) -> None:
+    redirect_cli.write_ini()
+    with ServerProcess(tmp_path / "server") as server:
+        server.write_license(F="permanent 2 USER_BASED")
+        result = redirect_cli("--to", server.start().servername, "--verify", "x.ini")
+    assert result.code == 0
+    assert result.out.count("lists no named users of F") == 1
