@@ -249,3 +249,9 @@ def test_waiting_order_is_counted_with_lines_of_its_first_day(
     output = lint(server, capsys)
     limits = re.findall(r"the limit is (\d+) for the order that starts", output)
     assert limits == ([str(limit)] if limit else [])
+
+
+def test_warning_about_missing_list_names_options_file(server, capsys):
+    server.options.unlink()
+    for output in (lint(server, capsys), reread(server.start())):
+        assert re.search(rf"{re.escape(server.options.name)}, line 1\b.*{NOBODY}", output)
