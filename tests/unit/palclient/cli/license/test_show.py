@@ -147,7 +147,27 @@ def test_directory_of_trials_is_refused(license_command, capsys):
     assert "has no floating license" in err
 
 
-def test_directory_with_json_is_refused_in_json(desk, capsys):
-    exit_code, out, _ = run_license(capsys, "show", str(desk.directory), "--json")
-    assert exit_code == 2
-    assert "--json requires a file" in json.loads(out)["error"]
+def test_directory_as_json_has_data_of_table(desk, capsys, monkeypatch):
+    desk.issue("--feature PDF=1 --expires 2090-03-31")
+    desk.issue(
+        "--replace --feature CAD=2 --named-users --borrow 0 --starts 2091-01-01 --expires permanent"
+    )
+    monkeypatch.setattr("palclient.cli.license.show.get_today", lambda: THIS_TERM)
+    capsys.readouterr()
+    exit_code, out, _ = run_license(capsys, "show", ".", "--json")
+    assert exit_code == 0
+    document = json.loads(out)
+    floating, named = document["periods"]
+    assert floating == {
+        "feature": "CAD",
+        "first_day": "2090-06-01",
+        "last_day": "2090-12-31",
+        "seats": 5,
+        "seats_by_version": {"1.5": 5},
+        "named_users": False,
+        "borrow_hours": 72,
+        "sharing": ["UH"],
+    }
+    assert (named["last_day"], named["seats"], named["named_users"]) == (None, 2, True)
+    assert document["expired"] == {"PDF": "2090-03-31"}
+    assert document["servers"][0]["hostid"] in desk.orders[0].read_text("utf-8")
