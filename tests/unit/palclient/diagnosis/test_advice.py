@@ -6,9 +6,10 @@ from datetime import UTC, datetime
 import pytest
 
 from palclient import CheckoutTimeout, NodeStatus, NoQuorum, find_servername
-from palclient.cli.status import _explain_no_master, _print_status, _print_warnings
+from palclient.cli.status import _explain_no_master, _print_servers, _print_warnings
 from palclient.core.failover.servername_check import check_topology
 from palclient.core.failover.topology import new_topology
+from palclient.core.flow import UNRESOLVED_DETAIL, FailureKind
 from palclient.diagnosis.checks import run_checks
 from palclient.diagnosis.data import DiagnosticData
 from palclient.diagnosis.doctor import Diagnosis
@@ -125,7 +126,7 @@ def test_status_shows_no_quorum_as_waiting_for_single_server(cluster_size, expec
         state="no_quorum",
         triad=tuple(TRIAD_SERVERNAME.split(",")[:cluster_size]),
     )
-    _print_status(TriadStatus(nodes=(node,), master=None), is_from_file=False)
+    _print_servers(TriadStatus(nodes=(node,), master=None))
     assert capsys.readouterr().out.splitlines()[0].endswith(expected_state)
 
 
@@ -218,3 +219,16 @@ def test_cluster_id_mismatch_is_reported_only_after_first_election(term, finding
     )
     findings = check_topology(topology._replace(nodes=nodes, cluster="one", term=term))
     assert len(findings) == finding_count
+
+
+def test_doctor_blames_dns_for_lookup_that_times_out():
+    config = find_servername(servers=SINGLE_SERVERNAME)
+    node = NodeStatus(
+        endpoint=config.servername.endpoints[0],
+        state="unreachable",
+        outcome=FailureKind.TIMED_OUT.value,
+        detail=f"the name lic1 was {UNRESOLVED_DETAIL} within 2.5 s",
+    )
+    advice = doctor_advice(config=config, status=TriadStatus(nodes=(node,), master=None))
+    assert "DNS" in advice["name-unknown"]
+    assert "no-connection" not in advice
