@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from palclient.platforms.directories import (
     find_application_directory,
@@ -28,6 +28,10 @@ class Environment(NamedTuple):
     registry: Callable[[], tuple[tuple[str, str], ...]]
 
 
+# The fields that a command's options replace while it runs. Other threads must see them too.
+overrides: dict[str, Any] = {}
+
+
 def get_environment() -> Environment:
     """Return the environment of this process."""
     return Environment(
@@ -35,7 +39,7 @@ def get_environment() -> Environment:
         application_directory=find_application_directory,
         config_directories=list_config_directories,
         registry=_read_registry,
-    )
+    )._replace(**overrides)
 
 
 def _read_registry() -> tuple[tuple[str, str], ...]:

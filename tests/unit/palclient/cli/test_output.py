@@ -11,6 +11,7 @@ from contextlib import redirect_stderr, redirect_stdout
 import pytest
 
 from palclient.cli import output
+from palclient.messages.commands import quote_argument
 
 ROWS = [("ann\x1b[2J", 2, "since\nMonday"), ("bob", 1, "")]
 PLAIN_TABLE = "ann\\x1b[2J holds 2 since\nMonday\nbob holds 1\n"
@@ -129,5 +130,11 @@ def test_messages_show_api_argument_names_as_cli_options(
 )
 def test_quoted_argument_round_trips_through_shell(path: str) -> None:
     """Users paste the printed undo command into a shell."""
-    command = f"printf %s {output.quote_argument(path)}"
+    command = f"printf %s {quote_argument(path)}"
     assert subprocess.check_output(["sh", "-c", command], text=True) == path
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="POSIX only: bash")
+def test_quoted_argument_escapes_history_expansion() -> None:
+    script = f"set -o history -H\nprintf %s {quote_argument('a b!c')}\n"
+    assert subprocess.check_output(["bash"], input=script, text=True) == "a b!c"
