@@ -12,6 +12,7 @@ from palclient.config.environment import Environment
 from palclient.config.model import APPLICATION_DIRECTORY, EMPTY_SERVERNAME
 from palclient.connection_settings import CA_FILE, PATH_VARIABLES, PROXY, PUBLIC_VARIABLES, TLS
 from palclient.messages.commands import quote_argument
+from palclient.messages.secrecy import register_safe_path
 
 
 def format_command_options(
@@ -49,5 +50,6 @@ def format_command_options(
     if has_file_proxy or search["proxy"] is not None:
         variables[PROXY.variable] = str(config.proxy.choice)  # This hides the password.
     variables |= {name: make_absolute(variables[name]) for name in PATH_VARIABLES}
+    register_safe_path(variables[CA_FILE.variable])  # Otherwise, it may be redacted as a key.
     options += [("--env", f"{name}={value}") for name, value in variables.items() if value]
     return "".join(f" {flag} {quote_argument(str(value))}" for flag, value in options if value)

@@ -18,6 +18,7 @@ from palclient import (
     CheckoutDenied,
     Client,
     ConfigError,
+    FeatureNotLicensed,
     Lease,
     NoServerReachable,
     PalError,
@@ -143,7 +144,8 @@ def checkout_rejection_reason(master: SigningStubMaster, *keys: SigningKey) -> s
     """Check out X, assert that the client rejects the master's response, and return the reason."""
     with verifying_client(master, *keys) as client, pytest.raises(NoServerReachable) as caught:
         client.checkout("X", timeout=0)
-    assert "No license server presented" in str(caught.value)
+    is_unlicensed = isinstance(caught.value, FeatureNotLicensed)  # This must not suggest tampering.
+    assert ("No license server presented" in str(caught.value)) != is_unlicensed
     return caught.value.probes[0].detail
 
 
@@ -372,7 +374,7 @@ def test_server_unlicensed_for_feature_cannot_change_client_state() -> None:
         master.stub.respond = lambda _: build_response(
             b"404 Not Found", f"{{{NODE_IDENTITY},{problem_fields('feature-unknown', 404)}}}"
         )
-        with pytest.raises(NoServerReachable, match="no signed line for X"):
+        with pytest.raises(NoServerReachable, match="not licensed this feature to"):
             client.checkout("X", timeout=0)
 
         # Neither is its confirmation of a check-in.
@@ -459,7 +461,7 @@ def test_feature_missing_from_all_licenses_is_denied_immediately() -> None:
         keys = triad.publisher_keys
         with (
             Client(triad.servername, publisher_keys=keys) as client,
-            pytest.raises(NoServerReachable, match="no signed line for X") as caught,
+            pytest.raises(NoServerReachable, match="not licensed this feature to") as caught,
         ):
             client.checkout("X", timeout=3600)
 
