@@ -1,12 +1,14 @@
 """Entering a server in the dialog: TLS, access keys, triads and names pasted from email."""
 
+import re
+import shlex
 import sys
 
 import pytest
 import trustme
 
 from fakeserver import FakeTriad
-from palclient import CheckoutDenied, checkout, find_servername
+from palclient import CheckoutDenied, checkout, cli, find_servername
 from palclient.dialog.controller.dialog_controller import ButtonAction, PageKind
 from palclient.dialog.services.server_input import parse_server_input
 from tests.support.fixtures.dialogs import wait_for_lease, wait_for_page, write_site_servername
@@ -307,3 +309,13 @@ def test_server_name_mangled_by_email_is_cleaned_up_and_suggested(
     # Wait for an error message to appear in the page's repr.
     page = wait_for_page(dialog, PageKind.SERVER, "problem='Th")
     assert page.server == suggestion
+
+
+def test_details_recommend_command_for_entered_server(open_dialog, server, capsys):
+    server.write_license(F="permanent 1")
+    server.start().checkout(user="hog")
+    dialog = enter_server(open_dialog(), server.servername)
+    wait_for_page(dialog, PageKind.POOL_FULL)
+    [command] = re.findall("`palclient (.*)`", dialog.press(ButtonAction.COPY_DETAILS))
+    assert cli.main(shlex.split(command)) == 0
+    assert "hog@" in capsys.readouterr().out
