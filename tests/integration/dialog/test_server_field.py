@@ -311,11 +311,11 @@ def test_server_name_mangled_by_email_is_cleaned_up_and_suggested(
     assert page.server == suggestion
 
 
+@pytest.mark.long
 def test_details_recommend_command_for_entered_server(open_dialog, server, capsys):
-    server.write_license(F="permanent 1")
-    server.start().checkout(user="hog")
-    dialog = enter_server(open_dialog(), server.servername)
-    wait_for_page(dialog, PageKind.POOL_FULL)
+    server.write_license(OTHER="permanent 1")
+    dialog = enter_server(open_dialog(), server.start().servername)
+    wait_for_page(dialog, PageKind.REFUSED)
     [command] = re.findall("`palclient (.*)`", dialog.press(ButtonAction.COPY_DETAILS))
     assert cli.main(shlex.split(command)) == 0
-    assert "hog@" in capsys.readouterr().out
+    assert "OTHER: 0 of 1" in capsys.readouterr().out
