@@ -112,12 +112,7 @@ class PreviousServerGroups(NamedTuple):
 def classify_previous_servers(
     local: ServerStatus, history: MembershipHistory, responses: Sequence[ServerStatus]
 ) -> PreviousServerGroups:
-    """Group the servers that this one replaces by the risk that both grant the same seats.
-
-    ``blocking`` servers are active and must stop first. ``competing`` ones are active after this
-    server took over. ``starting`` ones may soon be active. The rest are harmless (``idle``), back
-    in this cluster (``rejoined``), or ``dismissed`` by the administrator.
-    """
+    """Group the servers that this one replaces by the risk that both grant the same seats."""
     rejoined = [server for server in responses if _is_self_or_peer(local, server)]
     running = [
         server

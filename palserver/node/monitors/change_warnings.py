@@ -29,7 +29,6 @@ class ConfigChangeMonitor:
         self._startup_server_names = ""
 
     def _current_usage(self) -> ClientUsage:
-        """Summarize the current checkouts and connections."""
         return ClientUsage(
             summarize_checkouts(self._node.held_checkouts()),
             self._node.plaintext_clients.has_connections,
