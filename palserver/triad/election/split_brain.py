@@ -47,8 +47,7 @@ def find_blocking_standalone_servers(
     """Return the names of the peers that must stop serving alone before a master can be elected.
 
     A peer that serves any of the same ``features`` on its own would grant the same seats as the
-    three-server cluster. In each status, ``triad`` lists the servers in that peer's license, and
-    ``quorum`` tells whether it can serve.
+    three-server cluster. A status's ``quorum`` tells whether that peer can serve.
     """
     triad_has_master = any(len(peer.triad) > 1 and peer.master for peer in peers)
     if triad_has_master:
