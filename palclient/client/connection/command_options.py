@@ -10,7 +10,15 @@ from palclient.client.connection.fingerprints import make_absolute
 from palclient.config import APP, INI_NAMES, Config, ServerOverride, validate_search_arguments
 from palclient.config.environment import Environment
 from palclient.config.model import APPLICATION_DIRECTORY, EMPTY_SERVERNAME
-from palclient.connection_settings import CA_FILE, PATH_VARIABLES, PROXY, PUBLIC_VARIABLES, TLS
+from palclient.connection_settings import (
+    CA_FILE,
+    INI_FILE,
+    PATH_VARIABLES,
+    PROXY,
+    PUBLIC_VARIABLES,
+    SERVERS,
+    TLS,
+)
 from palclient.messages.commands import quote_argument
 from palclient.messages.secrecy import register_safe_path
 
@@ -24,8 +32,10 @@ def format_command_options(
     settings. It also repeats the variables, since the application's launcher may have set them.
     """
     options: list[tuple[str, object]] = []
+    variables = {name: environment.environ.get(name, "").strip() for name in PUBLIC_VARIABLES}
     if search["servers"] is not None:
         options.append(("--servers", config.servername))
+        variables[SERVERS.variable] = variables[INI_FILE.variable] = ""
     else:
         app, names = validate_search_arguments(search["app"], search["ini_names"])
         options.append(("--ini", make_absolute(search["ini"])))
@@ -36,7 +46,6 @@ def format_command_options(
         if any(place.startswith(APPLICATION_DIRECTORY) for place in (config.source, *places)):
             options.append(("--program-dir", environment.application_directory()))
 
-    variables = {name: environment.environ.get(name, "").strip() for name in PUBLIC_VARIABLES}
     if "@" in variables[PROXY.variable]:  # It has a password, so rely on the terminal's variable.
         del variables[PROXY.variable]
     # --servers reads no INI file, but servers that the user has entered keep its settings.

@@ -114,8 +114,9 @@ def test_checkout_error_names_wrong_servername_entry(triad: FakeTriad) -> None:
         pytest.raises(CheckoutTimeout) as exc_info,
     ):
         client.checkout("X", timeout=2)
-    assert exc_info.value.advice.startswith(
-        "Check SERVERNAME (palclient config):\n"
+    heading, _, advice = exc_info.value.advice.partition("\n")
+    assert heading.startswith("Check SERVERNAME (`palclient config --servers 9@127.0.0.1,")
+    assert advice.startswith(
         f"  the triad's first server is {primary}, but SERVERNAME lists 9@127.0.0.1,"
         " which does not answer\n"
         f"The servers report their names as {triad.servername}.\nIf SERVERNAME is correct: "

@@ -167,7 +167,9 @@ def test_outage_error_names_setting_that_chose_server(server, settings_environ, 
     servers = server.servername if source == "servers=" else None
     with Client(servers) as client, pytest.raises(TriadUnavailable) as outage:
         client.checkout("F", timeout=0)
-    assert re.findall(r"servers=|PALCLIENT_(?:SERVERNAME|INI)", outage.value.advice) == [source]
+    prose = re.sub("`palclient .*?`", "", outage.value.advice)
+    assert re.findall(r"servers=|PALCLIENT_(?:SERVERNAME|INI)", prose) == [source]
+    assert source != "servers=" or "--env" not in outage.value.advice
 
 
 @pytest.mark.long(each_python=True)
