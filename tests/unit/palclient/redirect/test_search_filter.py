@@ -422,7 +422,8 @@ def test_check_lists_files_that_determine_exit_code(run_redirect, text, expected
     exit_code, out, _ = run_redirect("pc", "--check", "--from-host", "lic1")
     assert exit_code == expected_code
     findings = "".join(line for line in out.splitlines() if line.startswith(f"{label}: "))
-    assert all(str(Path("pc", name)) in findings for name in ("a.ini", "b.ini"))
+    listed = [str(Path("pc", name)) in findings for name in ("a.ini", "b.ini")]
+    assert listed == [True, label != "not selected"]  # That list has one example for each value.
 
 
 def test_add_skips_unrelated_files_unless_passed_explicitly(run_redirect):
