@@ -120,7 +120,7 @@ def test_palclient_triad_prints_ini_and_runs_commands_until_quit(quit_command: s
     # The output starts with INI settings for clients, and the URL of the control API.
     assert process.returncode == 0
     assert re.match(
-        r"\[Network\]\nSERVERNAME=\d+@127\.0\.0\.1,\d+@127\.0\.0\.1,\d+@127\.0\.0\.1\n\nControl:"
+        r"\[License\]\nSERVERNAME=\d+@127\.0\.0\.1,\d+@127\.0\.0\.1,\d+@127\.0\.0\.1\n\nControl:"
         r" http://127\.0\.0\.1:\d+/control\n",
         out,
     )
