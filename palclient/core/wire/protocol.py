@@ -57,6 +57,7 @@ UNAUTHORIZED = "unauthorized"
 _NAMED_DENIALS = {
     "not-included": ("left_out", "not-named"),
     "over-max": ("host", "named-seat-in-use"),
+    "id-returned": ("displaced", "displaced"),
 }
 
 
