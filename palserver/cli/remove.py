@@ -65,6 +65,6 @@ def execute(arguments: argparse.Namespace) -> None:
 
 def _suggest_holders(similar: list[list[str]]) -> str:
     if not similar:
-        return "Run `palclient status --usage` to list the holders."
+        return "Run `palclient status --usage` on a client to list the holders."
     names = " or ".join(f'"{user}" on "{host}"' for user, host in similar)
     return f"Did you mean {escape_unprintable(names)}?"

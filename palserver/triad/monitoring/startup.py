@@ -28,7 +28,7 @@ class StartupGracePeriod:
         """Log one informational line in place of the withheld warnings."""
         if not self._has_logged_wait:
             self._has_logged_wait = True
-            log.info("Waiting for etcd and the other servers. See `palclient status` for details.")
+            log.info("Waiting for etcd and the other servers. See `palclient status` on a client.")
 
     def on_formed(self) -> None:
         """Shorten the grace period, now that all three servers have joined."""
