@@ -46,8 +46,6 @@ def format_command_options(
         if any(place.startswith(APPLICATION_DIRECTORY) for place in (config.source, *places)):
             options.append(("--program-dir", environment.application_directory()))
 
-    if "@" in variables[PROXY.variable]:  # It has a password, so rely on the terminal's variable.
-        del variables[PROXY.variable]
     # --servers reads no INI file, but servers that the user has entered keep its settings.
     is_entered = isinstance(search["servers"], ServerOverride)
     if tls is None and is_entered and config.tls.wanted:
@@ -55,8 +53,8 @@ def format_command_options(
     if tls is not None:
         variables[TLS.variable] = "yes" if tls else "no"
         variables[CA_FILE.variable] = str(tls) if isinstance(tls, str | os.PathLike) else ""
-    has_file_proxy = is_entered and config.proxy.source and PROXY.variable in variables
-    if has_file_proxy or search["proxy"] is not None:
+    has_file_proxy = is_entered and config.proxy.source
+    if has_file_proxy or variables[PROXY.variable] or search["proxy"] is not None:
         variables[PROXY.variable] = str(config.proxy.choice)  # This hides the password.
     variables |= {name: make_absolute(variables[name]) for name in PATH_VARIABLES}
     register_safe_path(variables[CA_FILE.variable])  # Otherwise, it may be redacted as a key.
