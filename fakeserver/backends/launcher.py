@@ -211,7 +211,6 @@ def _prepare_state_dir(path: str | os.PathLike[str] | None, stack: ExitStack) ->
 
 
 def _subprocess_factory(stack: ExitStack) -> Callable[[NodeSettings, ReservedPort], NodeBackend]:
-    """Return a function that creates subprocess nodes."""
     find_interpreter()  # Fail early if there is none.
     spawner = stack.enter_context(closing(SpawnerThread()))
     reaper = stack.enter_context(closing(OrphanReaper())) if NEEDS_REAPER else None

@@ -206,5 +206,4 @@ def _find_divergence(
 
 
 def _records_since(table: SeatTable, since: RecordVersion) -> tuple[Record, ...]:
-    """Return the records that are newer than ``since``."""
     return tuple([record for record in table.records() if record.version > since])

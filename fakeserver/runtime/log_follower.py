@@ -86,7 +86,6 @@ class LogFollower:
 
 
 def _format_report_event(event: Mapping[str, Any]) -> str:
-    """Format a report log event for display."""
     if "feature" not in event:
         return f"{event['event']}, master is the {event['master']}"
     holder = event["holder"]

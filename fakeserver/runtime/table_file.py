@@ -234,7 +234,6 @@ class TableLogFile:
 
 
 def _encode_entry(entry: LogEntry) -> dict[str, object]:
-    """Convert a log entry to a JSON object."""
     if isinstance(entry, AdoptPieces):
         return {"adopted": entry.lineage}
     records = records_to_json(entry.records)

@@ -128,7 +128,6 @@ def _generate_zsh_arguments(specs: Iterable[str]) -> Iterator[str]:
 
 
 def _format_zsh_option(flag: str, option: ArgumentSpec) -> str:
-    """Format an option as a specification for zsh's ``_arguments``."""
     action = ""
     if option.is_file:
         action = "_files"
@@ -177,7 +176,6 @@ def _quote_fish(text: str) -> str:
 
 
 def _generate_powershell(commands: Sequence[CommandSpec]) -> Iterator[str]:
-    """Yield the lines of the PowerShell completion script."""
     yield "Register-ArgumentCompleter -Native -CommandName palclient -ScriptBlock {"
     yield "    param($wordToComplete, $commandAst, $cursorPosition)"
     yield "    $words = @{"

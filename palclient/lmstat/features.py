@@ -123,7 +123,6 @@ def _drop_unknown(text: str, placeholder: str) -> str:
 
 
 def _parse_user_line(match: re.Match[str], today: date | None) -> SeatHolder:
-    """Convert a matched ``lmstat`` user line to a `SeatHolder`."""
     count = _find_count(match["rest"])
     pid = _find_pid(match["rest"])
     linger = _find_linger(match["rest"])

@@ -120,7 +120,6 @@ def _keeps_last_value(action: argparse.Action) -> bool:
 
 
 def _takes_single_path(action: argparse.Action) -> bool:
-    """Return whether an argparse action is an option that stores one file or directory."""
     return (
         isinstance(action, argparse._StoreAction)  # noqa: SLF001
         and bool(action.option_strings)

@@ -88,7 +88,6 @@ def install_signal_handlers() -> None:
 
 
 def _list_termination_signals() -> list[int]:
-    """Return the termination signals of this platform."""
     return [getattr(signal, name) for name in SIGNAL_NAMES if hasattr(signal, name)]
 
 

@@ -72,7 +72,6 @@ def format_server_lines(options: argparse.Namespace, previous: Sequence[ServerLi
 
 
 def _format_requests(options: argparse.Namespace) -> list[str]:
-    """Return a SERVER line for each ``--request`` file."""
     if options.servers or options.hostids or options.server_keys:
         options.parser.error(
             "--request cannot be combined with --servers, --hostids or --server-keys"

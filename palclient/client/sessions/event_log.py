@@ -50,7 +50,6 @@ class EventLogger:
 
 
 def _describe_event(event: events.Event) -> str:
-    """Return the log text for a lease event."""
     match event:
         case events.Acquired():
             return f"checked out {_describe_grant(event.grant)}"

@@ -1034,5 +1034,4 @@ def _uses_server_checkout(record: LeaseRecord, checkout_id: str) -> bool:
 
 
 def _generate_id(random: RandomSource) -> str:
-    """Return a new random checkout ID."""
     return format_id("".join(f"{int(random() * 2**48):012x}" for _ in range(3)))

@@ -94,7 +94,6 @@ class DialogTheme:
                 self._style.map(name, **{option: [("!invalid", options[option])]})
 
     def _create_button_styles(self) -> None:
-        """Create the styles of the dialog's buttons and links."""
         colors = self.colors
         line_height = self.line_height
         link_padding = (self.link_padding, line_height // 3)
@@ -162,13 +161,11 @@ class DialogTheme:
             )
 
     def _create_frame_styles(self) -> None:
-        """Create the styles of the contact box and the warning note."""
         for variant, fill in (("Card", self.colors.panel), ("Note", self.colors.warning)):
             box = self._create_box_element(variant, self.colors.surface, {"": [(fill, 0)]})
             self._create_style(self.get_style_name(variant, "TFrame"), box)
 
     def _create_table_style(self, field_box: str) -> None:
-        """Create the style of the table and its column headings."""
         name = self.get_style_name("Table", "Treeview")
         self._create_style(
             name,
