@@ -143,8 +143,6 @@ class DemoTimeline:
 
 def _run_steps(timeline: DemoTimeline, triad: FakeTriad, ini: Path) -> None:
     """Check out a seat, fail and restore the primary twice, then check the seat back in."""
-    from palclient.client.client import Client
-
     triad.wait_for_master(timeout=STEP_TIMEOUT_S)
     triad.write_ini(ini)
     timeline.add_step(f"INI file written: SERVERNAME={triad.servername}")

@@ -20,7 +20,7 @@ from typing import Any
 from palclient import __version__
 from palclient.diagnosis.data import DiagnosticData
 from palclient.errors import ConfigError
-from palclient.messages.secrecy import hide_secrets
+from palclient.messages.secrecy import hide_secrets, map_strings
 from palclient.platforms.directories import is_frozen
 
 # Signatures and keys, in case a message quotes a license line.
@@ -64,9 +64,9 @@ def write_bundle(
         "servers.json": _describe_servers(data, redact=redact),
         "system.json": _describe_system(),
     }
-    contents = _map_strings(contents, _remove_secrets)
+    contents = map_strings(contents, _remove_secrets)
     if redact:
-        contents = _map_strings(contents, _make_redactor(data, json.dumps(contents)))
+        contents = map_strings(contents, _make_redactor(data, json.dumps(contents)))
     try:
         with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED) as archive:
             for name, content in contents.items():
@@ -128,17 +128,6 @@ def _describe_system() -> dict[str, object]:
         "platform": platform.platform(),
         "is_frozen": is_frozen(),
     }
-
-
-def _map_strings(value: Any, transform: Callable[[str], str]) -> Any:
-    """Return a copy of a JSON-like value with ``transform`` applied to each string value."""
-    if isinstance(value, str):
-        return transform(value)
-    if isinstance(value, dict):
-        return {key: _map_strings(item, transform) for key, item in value.items()}
-    if isinstance(value, list | tuple):
-        return [_map_strings(item, transform) for item in value]
-    return value
 
 
 def _make_redactor(data: DiagnosticData, bundle_text: str) -> Callable[[str], str]:

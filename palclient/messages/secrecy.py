@@ -169,11 +169,16 @@ def _looks_random(word: str) -> bool:
 
 def hide_in_values(value: Any, *, guesses: bool = True) -> Any:
     """Return a copy of nested dicts and lists with `hide_secrets` applied to each string."""
+    return map_strings(value, lambda text: hide_secrets(text, guesses=guesses))
+
+
+def map_strings(value: Any, transform: Callable[[str], str]) -> Any:
+    """Return a copy of a JSON-like value with ``transform`` applied to each string value."""
     if isinstance(value, dict):
-        return {name: hide_in_values(item, guesses=guesses) for name, item in value.items()}
-    if isinstance(value, list):
-        return [hide_in_values(item, guesses=guesses) for item in value]
-    return hide_secrets(value, guesses=guesses) if isinstance(value, str) else value
+        return {key: map_strings(item, transform) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [map_strings(item, transform) for item in value]
+    return transform(value) if isinstance(value, str) else value
 
 
 def hide_in_exception(error: BaseException | None) -> None:
