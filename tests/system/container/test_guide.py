@@ -2,12 +2,14 @@
 
 import re
 import ssl
+import time
 
 import httpx
 import pytest
 import trustme
 
 from palclient import checkout
+from palclient.issuing import PublisherKey
 from tests.support.processes.children import wait_until
 from tests.support.processes.console import PASSWORD, ConsoleClient
 from tests.support.processes.servers import ProtocolClient
@@ -16,6 +18,7 @@ from tests.system.container.steps import (
     inspect_container,
     install_license,
     issue_seats,
+    read_health,
     request_license,
     wait_for_master,
 )
@@ -213,3 +216,25 @@ def test_triad_keeps_seat_when_master_is_recreated_and_leaves_no_zombies(boot, e
         kill_etcd(host)
         wait_for_master(*hosts)
         assert [name for _, state, name in list_processes(host) if state == "Z"] == []
+
+
+def test_crashed_master_is_replaced_when_engine_restarts_its_container(boot, engine):
+    """Its etcd lease lasts 79 s. The new container must recognize the lock on its volume."""
+    hosts = [boot(name) for name in ("lic1", "lic2", "lic3")]
+    for host in hosts:
+        if engine == "docker":
+            add_extra_hosts(host, [peer for peer in hosts if peer is not host])
+        request_license(host, is_triad=True)
+    text = issue_seats(PublisherKey.generate(), hosts)
+    for host in hosts:
+        license_text = text.replace("KEY=", "HEARTBEAT_INTERVAL=20 KEY=", 1)
+        (host.work_dir / "license.dat").write_text(license_text)
+        host.follow("Start the server")
+    master = wait_for_master(*hosts)
+    assert master.client.request("GET", "/v1/status").body["failover_s"] > 79
+
+    killed_at = time.monotonic()
+    master.run(f"kill -KILL {inspect_container(master)['State']['Pid']}")
+    wait_until(lambda: "master" in map(read_health, hosts), "a successor", 60)
+    print(f"A successor served after {time.monotonic() - killed_at:.1f} s.")  # noqa: T201
+    assert inspect_container(master)["RestartCount"] == 1
