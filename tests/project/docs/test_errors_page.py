@@ -44,9 +44,9 @@ def render_error_number_table():
     errors_by_reason["id-returned"] = (
         "LeaseLost",
         (
-            "The `cause` of a lost lease whose seat an administrator removed. Call"
-            " `lease.refresh()` to request a new seat. If a checkout raises it as a"
-            " `ProtocolError`, check out again."
+            "The `cause` of a lost lease whose seat an administrator removed, or another named"
+            " user needed. Call `lease.refresh()` to request a new seat. If a checkout raises it as"
+            " a `ProtocolError`, check out again."
         ),
     )
     table = ["| Number | Reason | Error | What to do |", "|---|---|---|---|"]

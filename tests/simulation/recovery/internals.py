@@ -50,10 +50,11 @@ def replace_threads(patch, *, now, submit, run_on_loop):
     def run_inline(target, _name):
         target()
 
+    transport = "palclient.transport.", "palclient.platforms.resolver"
     for package, original, replacement in (
-        ("palclient.transport.", clock.monotonic, now),
-        ("palclient.transport.", locks.start_thread, run_inline),
-        ("palclient.transport.", locks.start_worker, run_inline),
+        (transport, clock.monotonic, now),
+        (transport, locks.start_thread, run_inline),
+        (transport, locks.start_worker, run_inline),
         ("palclient.client.", asyncio_runner.run, run_on_loop),
     ):
         for module in [module for name, module in sys.modules.items() if name.startswith(package)]:

@@ -211,7 +211,7 @@ def test_license_new_add_writes_increment_line_for_requesting_server(workdir, ca
 @pytest.mark.parametrize(
     "flags, message",
     [
-        ("", "without --key"),
+        ("", "without --sign"),
         ("--key key.pem --feature CAM=2", "CAM has several FEATURE lines"),
     ],
 )
