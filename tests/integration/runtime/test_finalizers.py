@@ -109,7 +109,9 @@ def test_checkin_from_finalizer_at_any_line_neither_deadlocks_nor_leaks(
 
         line = (frame.f_code, frame.f_lineno)
         has_shared_state = module.startswith(("palclient.runtime", "palclient.transport")) or (
-            module.endswith(("session", "lease_table", "sessions.pool", "connection_pool"))
+            module.endswith(
+                ("session", "lease_table", "sessions.pool", "connection_pool", "resolver")
+            )
         )
         if has_shared_state and line not in visited_lines and trace_lock.acquire(blocking=False):
             visited_lines.add(line)
