@@ -7,6 +7,9 @@ import pytest
 from palserver.triad.etcd.client import EtcdClient
 from tests.support.etcd.contract import *  # noqa: F403
 
+# aiohttp warns of any body over 1 MiB, and one test must exceed etcd's limit of 1.5 MiB.
+pytestmark = pytest.mark.filterwarnings("ignore:Sending a large body:ResourceWarning")
+
 
 @pytest.fixture
 def run(etcd):
