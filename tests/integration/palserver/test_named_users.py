@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from palclient import Client, LeaseLost, SeatsTaken
+from palclient import Client, LeaseLost, Lost, SeatsTaken
 from tests.support.processes.children import wait_until
 
 
@@ -24,16 +24,18 @@ def test_borrower_is_told_that_own_application_has_seat(server):
 @pytest.mark.long
 def test_user_with_two_floating_seats_is_told_that_named_user_needed_one(server):
     server.write_license(F="permanent 2")
-    with Client(server.start().servername) as client:
-        leases = [client.checkout("F", ttl=2) for _ in range(2)]
+    events = []
+    with Client(server.start().servername, on_event=events.append) as client:
+        leases = [client.checkout("F", ttl=6) for _ in range(2)]
         server.write_license(F="permanent 2 USER_BASED")
         server.options_file.write_text(f'INCLUDE F USER "{getpass.getuser()}",bob\n')
         assert server.run_command("reread", "--force").returncode == 0
         server.checkout(user="bob")
-        wait_until(lambda: not all(lease.valid for lease in leases), "one lease ends")
-        [ended] = [lease for lease in leases if not lease.valid]
+        wait_until(lambda: Lost in map(type, events), "one lease is lost")
+        ended, remaining = sorted(leases, key=lambda lease: lease.valid)
         with pytest.raises(LeaseLost, match="another named user needed its seat") as raised:
             ended.ensure_held()
         assert "another user needed this one" in raised.value.user_message
+        remaining.checkin()
         ended.refresh()
         assert ended.valid
