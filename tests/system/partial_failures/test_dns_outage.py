@@ -102,6 +102,7 @@ def test_two_servers_keep_serving_while_third_restarts(triad, dns, watch, state)
     triad.start()
     workload = ClientWorkload(triad)
     dns(state)
+    time.sleep(LONG_PAUSE_S)  # Otherwise, the others could manage with their open connections.
     triad.primary.stop()
     triad.primary.restart()
     watch(workload, min_s=20).assert_served(MAX_GAP_S)
