@@ -149,11 +149,12 @@ def test_two_reverted_servers_are_reported_without_saved_checkpoints(triad):
     The third would normally detect this from its checkpoint files before starting etcd. Without
     them, its member stops replicating or continues with different data, which must be reported too.
     """
-    newest, *reverted = triad.nodes
     triad.close()
-    for node in reverted:
+    for node in triad.nodes:
         take_snapshot(node)
-    triad.start()
+    # Either candidate can win, and only the master is sure to have saved a grant that it confirms.
+    newest = triad.start()
+    reverted = [node for node in triad.nodes if node is not newest]
     earlier = triad.checkout().body
     triad.close()
 
