@@ -98,6 +98,18 @@ def test_triad_serves_on_three_slow_disks_and_recovers(
     workload.watch().assert_served(MAX_PAUSE_S)
 
 
+def test_slow_mode_ends_on_disks_that_are_always_somewhat_slow(triad, disks):
+    """The normal lease copes with these flushes, but an interruption can start slow mode."""
+    triad.start()
+    workload = ClientWorkload(triad)
+    slow_down(disks, 0.5)
+    wait_for(lambda: all(map(is_in_slow_mode, triad.servers)), "slow mode starts")
+    slow_down(disks, 0.12)
+    triad.wait_for_normal_failover()
+    workload.watch().assert_served(MAX_PAUSE_S)
+    assert not any(map(is_in_slow_mode, triad.servers))
+
+
 @pytest.mark.parametrize("stopped, slow", [("tertiary", "primary"), ("primary", "tertiary")])
 def test_triad_serves_with_one_stopped_server_and_one_slow_disk(
     triad, disks, assert_keeps_serving, stopped, slow
