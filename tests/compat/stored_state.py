@@ -5,6 +5,7 @@ import re
 import shlex
 import sys
 import time
+from pathlib import Path
 
 from tests.compat.internals import patch_function
 
@@ -21,6 +22,13 @@ def load_etcd_fixture(triad, path):
     old_addresses = json.loads(json.loads(text)["table/meta"])["servers"]
     new_addresses = dict(zip(old_addresses, triad.servername.split(","), strict=True))
     return json.loads(re.sub(r"\d+@[\d.]+", lambda match: new_addresses[match[0]], text))
+
+
+def describe_lock(state_dir):
+    """Return ``BOOT:DEVICE:INODE``, by which ``election.txt`` identifies its directory's lock."""
+    boot_id = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    lock = (state_dir / "lock").stat()
+    return f"{boot_id}:{lock.st_dev}:{lock.st_ino}"
 
 
 def unit_command(unit, directive):

@@ -136,6 +136,13 @@ def write_max_rule(triad):
         (node.directory / f"{triad.vendor}.opt").write_text("MAX 1 F USER ann\n")
 
 
+def write_named_license(triad):
+    """Give a triad two named seats of F, for Ann and Bob, and one floating seat of G."""
+    triad.write_license(F="permanent 2 USER_BASED", G="permanent 1")
+    for node in triad.nodes:
+        (node.directory / f"{triad.vendor}.opt").write_text("INCLUDE F USER ann,bob\n")
+
+
 def create_shortages(triad):
     """Let one user wait behind MAX for F, and two find G full. Nothing is held afterward."""
     held = [triad.checkout(user="ann"), triad.checkout(user="dee", feature="G")]
