@@ -27,6 +27,8 @@ export WINEPATH='C:\Python;C:\Python\Scripts;C:\Python\Library\bin'
 export WINEDLLOVERRIDES='mscoree=;mshtml=;winedbg.exe=;winemenubuilder.exe=;ucrtbase=n,b'
 WINEDLLOVERRIDES+=';mountmgr.sys=' # every stat() would query it, slowing imports by a third
 export LC_ALL=C.UTF-8 # Wine decodes file names with it
+# It is a Linux path. Debian's Wine also finds its server there, so all commands must agree on it.
+unset TMPDIR
 
 if [[ -n ${WINE_BASE_PYTHON:-} ]]; then
     packages=$python/Lib/site-packages
@@ -55,8 +57,7 @@ run() {
     keep_desktop # until this shell exits
     # Unset the environment variables that hold Linux paths. Pipe the output, because Python fails
     # to start if its stdout is a Linux file.
-    env -u TMPDIR -u SSL_CERT_FILE -u SSL_CERT_DIR -u PIP_CERT -u PIP_FIND_LINKS \
-        -u PYTHONDONTWRITEBYTECODE \
+    env -u SSL_CERT_FILE -u SSL_CERT_DIR -u PIP_CERT -u PIP_FIND_LINKS -u PYTHONDONTWRITEBYTECODE \
         PYTHONPATH="Z:${root//\//\\}" PYTHONPYCACHEPREFIX='C:\pycache' \
         TCL_LIBRARY='C:\Python\Library\lib\tcl8.6' wine "$@" </dev/null 2>&1 | cat
 }
