@@ -97,7 +97,8 @@ class StubNode:
         self.is_stalled = False
         self.response = ApiResponse(status=200, body={})
         self.master = SimpleNamespace(
-            is_held=self.held_ids.__contains__, count_checkouts=self.held_ids.__len__
+            is_held=self.held_ids.__contains__,
+            table=SimpleNamespace(count_checkouts=self.held_ids.__len__),
         )
         self.settings = Settings(license=Path("license.dat"), state_dir=Path("state"), **settings)
         self.files = SimpleNamespace(tls=tls)
