@@ -53,7 +53,7 @@ def test_no_page_is_shown_during_first_half_second(open_dialog, monkeypatch):
 
     now[0] = 0.5
     # The page suggests a corrected server list.
-    assert dialog.advance().server == "@a,@b,@c"
+    assert dialog.advance().field.text == "@a,@b,@c"
 
 
 @pytest.mark.parametrize(
@@ -101,11 +101,11 @@ def test_corrected_server_uses_site_access_key_and_is_saved(open_dialog, server,
 
     # The form suggests commas for the semicolons, and keeps invalid input for editing.
     dialog = open_dialog()
-    assert wait_for_page(dialog, PageKind.SERVER, "semicolons").server == ",".join(servers)
+    assert wait_for_page(dialog, PageKind.SERVER, "semicolons").field.text == ",".join(servers)
 
     dialog.press(ButtonAction.CONNECT, "not a name")
     page = wait_for_page(dialog, PageKind.SERVER, "not a valid license server name")
-    assert page.server == "not a name"
+    assert page.field.text == "not a name"
 
     # Queueing shows that the key was accepted. The server is saved even before a seat is free.
     dialog.press(ButtonAction.CONNECT, server.servername)
@@ -176,7 +176,7 @@ def test_site_server_is_not_copied_to_user_settings(open_dialog, server, tmp_pat
     dialog.press(ButtonAction.CHANGE_SERVER)
     page = wait_for_page(dialog, PageKind.SERVER, server.servername)
     server.start()
-    dialog.press(ButtonAction.CONNECT, page.server)
+    dialog.press(ButtonAction.CONNECT, page.field.text)
     wait_for_lease(dialog).checkin()
     # Saving would have created the user's settings directory.
     assert not (tmp_path / "user").exists()

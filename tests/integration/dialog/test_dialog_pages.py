@@ -125,7 +125,7 @@ def test_opening_help_preserves_partly_typed_server_name(open_dialog):
     wait_for_page(dialog, PageKind.SERVER)
     dialog.press(ButtonAction.HELP, "27000@li")
     dialog.press(wait_for_page(dialog, PageKind.HELP).escape)
-    assert wait_for_page(dialog, PageKind.SERVER).server == "27000@li"
+    assert wait_for_page(dialog, PageKind.SERVER).field.text == "27000@li"
 
 
 @pytest.mark.long(each_python=True)

@@ -648,7 +648,7 @@ def test_lease_moves_to_entered_server_only_once_it_grants_seat(open_dialog, ser
         # The new server is not running yet.
         enter_server(dialog, new_server.servername)
         page = wait_for_page(dialog, PageKind.SERVER, "cannot be reached")
-        assert page.server == new_server.servername
+        assert page.field.text == new_server.servername
 
         # It runs, but denies this user. The lease keeps its old seat, and no setting is saved.
         new_server.options_file.write_text("INCLUDE F USER somebody-else\n")

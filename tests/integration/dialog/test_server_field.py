@@ -129,7 +129,7 @@ def test_https_address_still_requires_tls_when_prefilled_name_is_submitted(open_
     dialog = enter_server(open_dialog(timeout=0), f"https://127.0.0.1:{server.start().port}")
     wait_for_page(dialog, PageKind.REFUSED, NO_TLS_MESSAGE)
     dialog.press(ButtonAction.CHANGE_SERVER)
-    dialog.press(ButtonAction.CONNECT, wait_for_page(dialog, PageKind.SERVER).server)
+    dialog.press(ButtonAction.CONNECT, wait_for_page(dialog, PageKind.SERVER).field.text)
     wait_for_page(dialog, PageKind.REFUSED, NO_TLS_MESSAGE)
     assert server.pool()["in_use"] == 0
 
@@ -167,7 +167,7 @@ def test_https_address_requires_tls_until_user_presses_back(open_dialog, server,
     dialog = enter_server(open_dialog(checkout("F")), f"https://127.0.0.1:{server.port}")
     # Submit the prefilled name again. The server supports only plain HTTP.
     page = wait_for_page(dialog, PageKind.SERVER, NO_TLS_MESSAGE)
-    dialog.press(ButtonAction.CONNECT, page.server)
+    dialog.press(ButtonAction.CONNECT, page.field.text)
     wait_for_page(dialog, PageKind.SERVER, NO_TLS_MESSAGE)
 
     dialog.press(ButtonAction.BACK)
@@ -274,11 +274,11 @@ def test_entering_one_triad_node_suggests_all_three(
 ):
     dialog = enter_server(open_dialog(), running_triad.servername.split(",")[node_index])
     page = wait_for_page(dialog, PageKind.SERVER, "three-server cluster")
-    assert page.server == running_triad.servername
+    assert page.field.text == running_triad.servername
     # Nothing is saved in the user's settings until the suggestion is accepted.
     assert not (tmp_path / "user").exists()
 
-    dialog.press(page.default, page.server)
+    dialog.press(page.default, page.field.text)
     wait_for_lease(dialog).checkin()
     assert str(find_servername().servername) == running_triad.servername
 
@@ -308,7 +308,7 @@ def test_server_name_mangled_by_email_is_cleaned_up_and_suggested(
     dialog = enter_server(open_dialog(), pasted_text)
     # Wait for an error message to appear in the page's repr.
     page = wait_for_page(dialog, PageKind.SERVER, "problem='Th")
-    assert page.server == suggestion
+    assert page.field.text == suggestion
 
 
 @pytest.mark.long

@@ -23,7 +23,7 @@ def test_dialog_expands_one_server_to_triad_then_prompts_for_access_key(triad, t
         for node in triad.nodes:
             dialog.press(ButtonAction.CONNECT, node.servername)
             assert (
-                wait_for_page(dialog, PageKind.SERVER, "three-server cluster").server
+                wait_for_page(dialog, PageKind.SERVER, "three-server cluster").field.text
                 == triad.servername
             )
 
