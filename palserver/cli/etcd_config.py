@@ -11,8 +11,9 @@ from functools import partial
 from pathlib import Path
 
 from palclient.errors import ConfigError
+from palclient.licenses.server_host import get_local_hostids
 from palserver.cli.arguments import add_license_argument, parse_path
-from palserver.config.host.machine import find_local_server_line, get_local_hostids
+from palserver.config.host.machine import find_local_server_line
 from palserver.model.roles import ROLES
 from palserver.triad.etcd.member_config import (
     CA_FILE,

@@ -6,9 +6,9 @@ import socket
 from dataclasses import replace
 
 from palclient import __version__
+from palclient.licenses.server_host import get_server_host
 from palclient.text.lexical import normalize_host
 from palserver.config.files.loader import LoadedConfigFiles
-from palserver.config.host.machine import get_server_host
 from palserver.config.settings import DEFAULT_TTL_S, Settings
 from palserver.licensing.rules.pool_lines import features_with_ignored_lines
 from palserver.model.addresses import format_server_name
