@@ -26,7 +26,7 @@ class StatusReply(NamedTuple):
     """What a node reports about itself and its triad.
 
     A newer server may send a ``state`` that this client does not know, which is treated as not
-    being master.
+    being master. All fields except ``sender`` are copied to `NodeStatus` by name.
     """
 
     sender: NodeInfo
