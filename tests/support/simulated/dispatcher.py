@@ -140,7 +140,7 @@ class DispatcherHarness:
         """Advance the virtual clock, and process every expiry that is due."""
         self.now += seconds
         for _ in range(1_000):
-            if self.service.next_expiry > self.now:
+            if self.service.state.next_expiry > self.now:
                 return
             self._apply_records(*self.service.expire(self.now))
         raise AssertionError("an expiry is still due after 1,000 calls of expire()")

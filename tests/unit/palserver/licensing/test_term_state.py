@@ -41,7 +41,7 @@ def test_checkin_cancels_timers_of_lease_and_queue_entry():
     assert master.checkout("waiter", queue=True) == 202
     master.checkin("holder", "waiter")
     master.service.expire(master.now)
-    assert master.service.next_expiry == NEVER
+    assert master.service.state.next_expiry == NEVER
 
 
 @pytest.mark.parametrize("seats_each, expired_count", [(1, 3), (6, 2)])
