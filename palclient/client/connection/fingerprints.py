@@ -21,29 +21,6 @@ def fingerprint_search() -> object:
         return "", len(saved_files)
 
 
-def fingerprint_files(config: Config) -> list[object] | None:
-    """Return a fingerprint of a configuration's INI files, or None if they have already changed.
-
-    The fingerprint holds each file's inode and ctime, which reveal a later change even if the size
-    and mtime stay the same. Blocks on file I/O.
-    """
-    fingerprint: list[object] = []
-    for file in ((config.path, config.mtime_ns, config.size_bytes), config.site_file):
-        if file is None:
-            continue
-        path, mtime_ns, size_bytes = file
-        if path is None:
-            continue
-        try:
-            stat = os.stat(path)  # noqa: PTH116 - pathlib is slower
-        except OSError:
-            return None
-        if stat.st_mtime_ns != mtime_ns or stat.st_size != size_bytes:
-            return None
-        fingerprint += stat.st_ino, stat.st_ctime_ns
-    return fingerprint
-
-
 def fingerprint_config(config: Config) -> object:
     """Return a fingerprint of the INI files from which ``config`` was read.
 
