@@ -82,11 +82,6 @@ class PeerClient:
         self._is_retry_after_stale_connection = False
         self._is_closed = False
 
-    @property
-    def is_idle(self) -> bool:
-        """Whether no message is queued or in flight."""
-        return not self._queue and self._in_flight is None
-
     def send(self, content: bytes) -> None:
         """Queue a message for sending."""
         if self._is_closed:

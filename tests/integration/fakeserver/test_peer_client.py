@@ -153,10 +153,15 @@ class PeerClientHarness:
         async with asyncio.timeout(WAIT_TIMEOUT_S):
             return await self.responses.get()
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no message is queued or in flight."""
+        return not self.client._queue and self.client._in_flight is None
+
     async def wait_idle(self) -> None:
         """Wait until no message is in flight."""
         async with asyncio.timeout(WAIT_TIMEOUT_S):
-            while not self.client.is_idle:  # noqa: ASYNC110 - no event to await
+            while not self.is_idle:  # noqa: ASYNC110 - no event to await
                 await asyncio.sleep(0)
 
 
@@ -215,7 +220,7 @@ def test_messages_are_sent_in_order_on_one_connection() -> None:
             for number in range(4):
                 link.send(b"%d" % number)
             assert [await link.next_response() for _ in range(4)] == [b"0", b"1", b"2", b"3"]
-            assert link.client.is_idle
+            assert link.is_idle
 
     asyncio.run(main())
     # Each request is (connection number, body).
@@ -509,7 +514,7 @@ def test_closed_client_sends_nothing_and_leaks_no_task(state: str) -> None:
             link.client.close()
             link.send(b"late")
 
-            assert link.client.is_idle
+            assert link.is_idle
 
             await asyncio.sleep(0.01)
             assert not [task for task in asyncio.all_tasks() if task.get_name().startswith("link")]
