@@ -138,7 +138,7 @@ def test_typed_text_survives_ini_file_change(start_application, server, tmp_path
     ini.write_text("[License]\nSERVERNAME=1@127.0.0.1\n")
     # Wait until the dialog has loaded the new server. Typing must then continue the text.
     page = "sys.modules['palclient.dialog.loop']._open_dialogs[0]._current_page"
-    dialog.wait_for_value(f"{page}.server", "1@127.0.0.1")
+    dialog.wait_for_value(f"{page}.field.text", "1@127.0.0.1")
     dialog.press_keys("z")
     dialog.wait_for_text("[zz]")
 
