@@ -17,7 +17,7 @@ from distributed.core import Status
 
 from palclient.client.shared_lease import SharedLease, share_lease
 from palclient.errors import LeaseLost, PalError
-from palclient.events import Event, Waiting
+from palclient.events import NO_RESPONSE, Event, Waiting
 from palclient.formats.access_key import parse_access_key
 from palclient.integrations.dask_budget import (
     Loans,
@@ -52,7 +52,7 @@ class SeatPlugin(WorkerPlugin):
         ini: The path of an INI file on the worker's machine.
         app: The application whose configuration directories are searched there.
         ini_names: The file names to search for.
-        timeout: Seconds to wait for the master before warning Dask clients.
+        timeout: As for ``checkout``. After a timeout, the worker warns Dask clients and retries.
         publisher_keys: As for ``checkout``.
         ttl: Seconds until a killed worker's seat is released, within the servers' limits. Dask
             kills workers without notice.
@@ -71,7 +71,7 @@ class SeatPlugin(WorkerPlugin):
         ini: str | os.PathLike[str] | None = None,
         app: str | None = None,
         ini_names: tuple[str, ...] | None = None,
-        timeout: float = 10.0,
+        timeout: float | None = None,
         publisher_keys: Collection[str] = (),
         ttl: float = SHORT_TTL_S,
         access_key: str | None = None,
@@ -177,7 +177,9 @@ class WorkerSeatHolder:
                         self._lease.refresh(wait=None)
 
     def _on_event(self, event: Event) -> None:
-        if isinstance(event, Waiting) and event.position:
+        if isinstance(event, Waiting) and event.reason == NO_RESPONSE:
+            self._warn_clients("is in the queue of a license server that is not responding")
+        elif isinstance(event, Waiting) and event.position:
             self._warn_clients(f"is number {event.position} of {event.of} in the queue for a seat")
             self._report_result(error=None)
 

@@ -25,8 +25,9 @@ class EventLogger:
         self._logged_waits.pop(lease_id, None)
 
     def write(self, event: events.Event) -> None:
-        """Log an event: ``Lost`` at WARNING level, and all others at INFO."""
-        level = "warning" if isinstance(event, events.Lost) else "info"
+        """Log an event: ``Lost`` and a queue's outage at WARNING level, and all others at INFO."""
+        is_outage = isinstance(event, events.Waiting) and event.reason == events.NO_RESPONSE
+        level = "warning" if is_outage or isinstance(event, events.Lost) else "info"
         if logs.is_level_enabled(level):
             self._log_event(level, event)
         if isinstance(event, events.Returned):
@@ -42,7 +43,8 @@ class EventLogger:
             logged_wait = self._logged_waits.pop(event.lease_id, None)
             if isinstance(event, events.Waiting):
                 self._logged_waits[event.lease_id] = (event.position, event.reason)
-                if (event.position, event.reason) == logged_wait:
+                # Unless INFO is enabled, the positions between two outages do not get here.
+                if (event.position, event.reason) == logged_wait and level == "info":
                     return
             logs.write(
                 level, "%s: %s (lease %.8s).", feature, _describe_event(event), event.lease_id

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from math import inf
 
+from palclient.events import NO_RESPONSE
 from palclient.translation.user_messages import TOO_FEW_FREE
 
 # Waiters poll at least every 5 s. This allows for one poll of ours, and one of the waiter ahead.
@@ -18,7 +19,7 @@ class WaitCauseFilter:
     The client repeats its ``Waiting`` event regularly, so a cause that lasts is still displayed.
 
     Attributes:
-        message_key: The cause's key in ``DENIALS``, or an empty string if it is unknown.
+        message_key: The cause's key in ``DENIALS``, `NO_RESPONSE`, or empty if it is unknown.
     """
 
     def __init__(self) -> None:
@@ -30,5 +31,5 @@ class WaitCauseFilter:
         if message_key != TOO_FEW_FREE:
             self.message_key = message_key
             self._steady_until = now + MAX_HANDOVER_S
-        elif not is_anyone_ahead or now >= self._steady_until:
+        elif not is_anyone_ahead or now >= self._steady_until or self.message_key == NO_RESPONSE:
             self.message_key = message_key

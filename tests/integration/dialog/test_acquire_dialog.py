@@ -238,6 +238,31 @@ def test_dialog_queues_again_after_server_restart(open_dialog, server):
     wait_for_lease(dialog).checkin()
 
 
+def test_dialog_keeps_position_through_outage_and_can_be_cancelled(
+    open_dialog, server, monkeypatch, caplog
+):
+    monkeypatch.setattr("palclient.client.arguments.DEFAULT_TIMEOUT_S", 2.0)
+    monkeypatch.setattr("palclient.core.queue_outage.REPORT_DELAY_S", 2.5)  # After a timeout.
+    other_checkout_id = new_checkout_id()
+    server.start().checkout(other_checkout_id)
+    first = open_dialog(servers=server.servername)
+    wait_for_page(first, PageKind.QUEUED, "number 1")
+    with DialogController("F", None, {"servers": server.servername}) as second:
+        wait_for_page(second, PageKind.QUEUED, "number 2")
+        server.kill()
+        wait_for_page(first, PageKind.QUEUED, "cannot be reached")
+        page = wait_for_page(second, PageKind.QUEUED, "Waiting for the license server to respond")
+        assert caplog.text.count("is unavailable") == 2
+        second.press(page.cancel)
+        assert second.is_done
+
+    server.start()
+    assert wait_for_page(first, PageKind.QUEUED, "number 1").heading == "All licenses are in use"
+    server.checkin(other_checkout_id)
+    with wait_for_lease(first):
+        wait_until(lambda: server.pool()["queued"] == 0, "the queue is empty")
+
+
 def test_closing_dialog_at_any_stage_releases_only_its_seat(server):
     servers = server.start().servername
     with checkout("G", servers=servers) as unrelated_lease:

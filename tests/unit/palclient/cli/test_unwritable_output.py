@@ -16,7 +16,7 @@ pytestmark = [
 
 LISTENERS = """
 from palclient import Lost, Reacquired, Waiting
-from palclient.cli.exec import _make_outage_listener, make_loss_listener
+from palclient.cli.exec import make_loss_listener
 
 on_event = make_loss_listener("F", None)
 lost = Lost(lease_id="1", reason="it expired")
@@ -39,7 +39,7 @@ def run_python(*arguments, unwritable):
     [
         "on_event(Waiting(lease_id='1', position=1, of=1, reason='over-max'))",
         "on_event(lost); on_event(Reacquired(lease_id='1', grant=None, same_seat=False))",
-        "_make_outage_listener('F')(60)",
+        "on_event(Waiting(lease_id='1', position=1, of=1, reason='no-response'))",
     ],
     ids=["rule", "reacquired", "outage"],
 )
