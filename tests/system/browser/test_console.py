@@ -324,7 +324,8 @@ def test_name_on_list_that_is_too_long_is_replaced_without_override(page, server
     # The guide says where to find the end of the leaver's lease.
     assert server.checkout(user="cy").status == 201
     page.get_by_role("link", name="Events").click()
-    assert "return" in page.get_by_role("row", name="A named user needed").inner_text()
+    cause = "The holder is no longer licensed, and a named user needed the seat."
+    page.get_by_role("row", name=re.compile(f"return F leo .* {cause}$")).wait_for()
 
 
 def test_administrator_replaces_named_user_on_phone(page, server):

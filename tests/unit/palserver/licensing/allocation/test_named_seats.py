@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from palserver.events.event import build_audit_event
 from palserver.licensing.tracking import seat_counts
 from palserver.model.matched_text import NOT_NAMED_TITLE
 from tests.support.simulated.dispatcher import DAY_S, DispatcherHarness
@@ -13,6 +14,7 @@ from tests.support.simulated.pools import pool_lines
 ONE = "1.0 permanent 1 USER_BASED BORROW"
 TWO = "1.0 permanent 2 USER_BASED BORROW"
 UPGRADE = "2.0 permanent 1 USER_BASED BORROW"
+NOT_LICENSED = "The holder is no longer licensed, and a named user needed the seat."
 
 
 class NamedPool(DispatcherHarness):
@@ -31,6 +33,11 @@ class NamedPool(DispatcherHarness):
         for user in users:
             assert self.checkout(user, user) == 201
 
+    def list_causes(self):
+        """Return the user and the detail of each ``return`` event."""
+        events = [build_audit_event(event, 0) for event in self.usage_events if event.kind == "IN"]
+        return [(event.user, event.detail) for event in events]
+
 
 @pytest.mark.parametrize("terms", [[TWO], [ONE, ONE], [f"{TWO} OVERDRAFT=3"]])
 def test_leaver_runs_until_seat_is_needed(terms):
@@ -47,6 +54,7 @@ def test_leaver_runs_until_seat_is_needed(terms):
     assert pool.seats_in_use() == {"A": 2}
     ended = [event.reason for event in pool.usage_events if event.kind == "IN"]
     assert ended == ["NO LONGER NAMED"] * 2
+    assert pool.list_causes() == [("leo", NOT_LICENSED)] * 2
 
 
 def test_leaver_is_told_cause_and_cannot_reclaim_seat_from_outdated_master():
@@ -73,6 +81,7 @@ def test_one_holder_gives_way_at_a_time_and_unlisted_one_goes_before_last_names(
     assert pool.renew("bob", "cy", "leo", "dee") == ["bob", "cy", "dee"]
     pool.start("nia")
     assert pool.renew("bob", "cy", "dee") == ["bob", "dee"]
+    assert pool.list_causes() == [("leo", NOT_LICENSED), ("cy", NOT_LICENSED)]
 
 
 def test_second_application_or_denied_checkout_displaces_nobody():
@@ -91,6 +100,9 @@ def test_second_floating_seat_gives_way_after_change_of_kind():
     pool.reread(pool_lines(TWO), "INCLUDE A USER ann,bob")
     pool.start("bob")
     (ended,) = {"first", "second"} - {*pool.renew("first", "second")}
+    assert pool.list_causes() == [
+        ("ann", "This was the holder's second seat, and a named user needed it.")
+    ]
     pool.restart()
     assert pool.checkout(ended) == "id-returned"
     assert "this user's second seat" in pool.last_response["detail"]
@@ -98,6 +110,18 @@ def test_second_floating_seat_gives_way_after_change_of_kind():
     pool.remove("A", "bob")
     assert pool.checkout("bob", "bob") == "id-returned"
     assert pool.last_response["detail"] == "This checkout was removed by the administrator."
+
+
+def test_named_user_on_unlisted_users_seat_gets_own_cause():
+    pool = NamedPool("1.0 permanent 2 DUP_GROUP=H", names="leo,ann,gus")
+    for checkout_id, holder in ("1", "leo@lab"), ("2", "ann@lab"), ("3", "gus@laptop"):
+        assert pool.checkout(checkout_id, holder) == 201
+    pool.reread(pool_lines(TWO), "INCLUDE A USER ann,bob,gus")
+    pool.start("bob")
+    assert pool.list_causes() == [
+        ("leo", NOT_LICENSED),
+        ("ann", "The holder shared another user's seat, and a named user needed it."),
+    ]
 
 
 def test_leavers_borrowed_seat_stays_taken_until_it_is_removed():
@@ -132,6 +156,7 @@ def test_only_unlicensed_version_gives_way_on_shared_seat(for_s):
         assert pool.checkout("borrowed", "bob", version="1.0", for_s=for_s, replaces="old") == 201
     assert pool.checkout("ann", "ann", version="2.0") == 201
     assert pool.renew("new") == []
+    assert pool.list_causes()[-1] == ("bob", NOT_LICENSED)
     assert pool.table.first_seat("borrowed" if for_s else "old")
 
 
