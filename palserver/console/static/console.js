@@ -2,6 +2,7 @@
 "use strict";
 
 const refreshIntervalMs = 1000 * document.body.dataset.everyS;
+const timeoutMs = 1000 * document.body.dataset.timeoutS;
 const stale = document.getElementById("stale");
 const search = document.getElementById("search");
 let timer, activeController, selectedAt = 0, updatedAt = new Date();
@@ -34,7 +35,7 @@ async function update() {
   activeController?.abort();
   if (document.hidden) return;
   const controller = (activeController = new AbortController());
-  const deadline = setTimeout(() => controller.abort(), 10000);
+  const deadline = setTimeout(() => controller.abort(), timeoutMs);
   let waitMs = refreshIntervalMs, problem = "This server is not responding.";
   try {
     const response = await fetch(location.href, {

@@ -199,6 +199,27 @@ def test_open_console_pages_update_during_failover(page, browser, triad):
         primary_page.get_by_text("This server is not responding.").wait_for(state="hidden")
 
 
+@pytest.mark.parametrize(
+    "path, patience_ms, limit_ms", [("/", 5_000, 10_000), ("/console/events", 45_000, 60_000)]
+)
+def test_silent_server_is_reported_after_timeout_of_page(page, server, path, patience_ms, limit_ms):
+    """Events must outwait a server that waits for its peers, but Overview needs no peer."""
+    set_password(server)
+    open_console(page, server.start(), "/console/login")
+    log_in(page)
+    page.get_by_role("button", name="Log out").wait_for()
+    page.clock.install(time=0)
+    open_console(page, server, path)
+    page.clock.pause_at(3600)
+    page.route(page.url, lambda _route: None)
+    with page.expect_request(page.url):
+        page.evaluate("void update()")
+    page.clock.run_for(patience_ms)
+    assert not page.evaluate("activeController.signal.aborted")
+    page.clock.run_for(limit_ms - patience_ms)
+    wait_for_text(page, "This server is not responding.")
+
+
 def test_refresh_keeps_focus_on_links_of_user_with_several_seats(page, server):
     server.write_license(F="permanent 9", G="permanent 9")
     set_password(server)
