@@ -6,6 +6,7 @@ import pytest
 
 from tests.support.etcd.cluster import ETCD, EtcdCluster
 from tests.support.etcd.triad import PalserverTriad
+from tests.support.processes.servers import ServerProcess
 
 CHROMIUM_FLAGS = ["--disable-background-networking", "--disable-component-update", "--disable-sync"]
 
@@ -37,6 +38,14 @@ def page(browser):
     page.close()
     # Failed requests are expected: the console itself reports a dead server or a wrong password.
     assert [text for text in errors if not text.startswith("Failed to load resource")] == []
+
+
+@pytest.fixture
+def server(tmp_path):
+    """Yield a server that has not been started. On teardown, fail if it logged a traceback."""
+    with ServerProcess(tmp_path) as server:
+        yield server
+    assert "Traceback" not in server.log
 
 
 @pytest.fixture

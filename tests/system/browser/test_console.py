@@ -12,21 +12,13 @@ import pytest
 from palserver.history.usage_counter import LevelRow
 from tests.support.processes.children import ROOT, WAIT_TIMEOUT_S
 from tests.support.processes.console import set_password
-from tests.support.processes.servers import ServerProcess, new_checkout_id
+from tests.support.processes.servers import new_checkout_id
 from tests.support.usage_rows import make_usage, store_usage
 from tests.system.browser.helpers import fits_viewport_width, log_in, open_console, wait_for_text
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(420)]
 
 XSS_USER = "<img src=x onerror=alert(1)>\"'&amp;"
-
-
-@pytest.fixture
-def server(tmp_path):
-    """Yield a server that has not been started. On teardown, fail if it logged a traceback."""
-    with ServerProcess(tmp_path) as server:
-        yield server
-    assert "Traceback" not in server.log
 
 
 def test_admin_workflow_on_phone_sized_screen(page, server):
@@ -245,14 +237,14 @@ def test_usage_on_phone_opens_at_latest_days_and_hints_at_scrolling(page, server
     log_in(page)
     chart = page.get_by_role("img", name="Daily peak usage")
     chart.wait_for()
-    assert page.get_by_text("Scroll the table").is_hidden()
+    assert page.get_by_text("Scroll the table").first.is_hidden()
     assert page.get_by_text("Scroll the chart").is_hidden()
 
     page.set_viewport_size({"width": 360, "height": 700})
     page.reload()
     box = chart.bounding_box()
     assert box["x"] < 0 < box["x"] + box["width"] <= 360
-    assert page.get_by_text("Scroll the table").is_visible()
+    assert page.get_by_text("Scroll the table").first.is_visible()
     assert page.get_by_text("Scroll the chart").is_visible()
 
     # The levels fit without scrolling, and a screen reader finds their figures in a table.
@@ -296,7 +288,7 @@ def test_days_keep_header_and_whole_figures_while_scrolling(page, server, width)
     open_console(page, server, "/console/usage?since=2030-03-01&until=2030-03-31")
     log_in(page)
     page.get_by_text("By day", exact=True).click()
-    assert page.get_by_text("Scroll sideways for more columns").is_visible()
+    assert page.get_by_role("article").get_by_text("Scroll the table").first.is_visible()
 
     days = page.locator(".days")
     for offset in 60, 170, 2000:

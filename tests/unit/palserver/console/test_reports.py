@@ -89,7 +89,9 @@ def test_usage_page_has_same_demand_and_levels_as_csv(server, admin):
     assert " 7 0.25 0.50 " in text
     assert "Seats at least Hours 5 0.00 3 2.00" in text
     assert "5 licensed" in text
-    assert re.search(r"who found it full User [A-Za-z ]+ bob [\d. ]+ 1 (?!ann)", f"{text} ")
+    assert re.search(
+        r"who found it full Scroll [^→]+→ User [A-Za-z ]+ bob [\d. ]+ 1 (?!ann)", f"{text} "
+    )
 
 
 @pytest.mark.parametrize("peak", [1, 30, 31, 128])
