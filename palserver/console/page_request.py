@@ -18,6 +18,7 @@ from starlette.responses import HTMLResponse, Response
 from palclient.text.excerpt import escape_unprintable
 from palclient.text.pacing import paced
 from palserver import clock
+from palserver.config.changes.config_history import DISMISS_ADVICE
 from palserver.events.event import format_local_time
 from palserver.node.node import LicenseServerNode
 from palserver.state_dir.admin_channel import CommandHandler
@@ -55,7 +56,7 @@ _TEMPLATES = Environment(
     trim_blocks=True,
     lstrip_blocks=True,
 )
-_TEMPLATES.globals["link"] = build_url
+_TEMPLATES.globals.update(link=build_url, dismiss_advice=DISMISS_ADVICE)
 _TEMPLATES.filters.update(
     duration=format_duration,
     local_time=format_local_time,

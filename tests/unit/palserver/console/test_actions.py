@@ -50,6 +50,21 @@ def test_force_box_does_nothing_if_no_problem_was_shown(server, admin):
     assert server.node.files.options is not None
 
 
+def test_warning_is_dismissed_only_with_box_and_rules_are_kept(server, admin):
+    server.checkout("lease-1", user="ann")
+    server.options.write_text("EXCLUDE F USER ann")
+    assert "Dismiss" not in admin.get_text("/console/reread")
+    for _ in range(2):
+        admin.submit("/console/reread")
+        assert "1 current holder of F would be denied" in admin.get_text()
+
+    server.options.unlink()
+    assert "Dismiss these warnings" in admin.get_text("/console/reread")
+    admin.submit("/console/reread", {"force": "1"})
+    assert "would be denied" not in admin.get_text()
+    assert server.checkout("lease-2", user="ann") != 201
+
+
 def test_borrowed_seat_is_freed_only_with_force(server, admin):
     server.write_license("1.0 permanent 5 BORROW=720")
     admin.submit("/console/reread")
