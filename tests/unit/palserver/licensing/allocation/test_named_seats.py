@@ -6,7 +6,7 @@ import pytest
 
 from palserver.events.event import build_audit_event
 from palserver.licensing.tracking import seat_counts
-from palserver.model.matched_text import NOT_NAMED_TITLE
+from palserver.model.problems import NOT_NAMED_TITLE
 from tests.support.simulated.dispatcher import DAY_S, DispatcherHarness
 from tests.support.simulated.orders import MultiLicenseDispatcherHarness
 from tests.support.simulated.pools import pool_lines
