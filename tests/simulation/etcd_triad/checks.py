@@ -65,7 +65,7 @@ class EtcdInvariantChecker(checks.InvariantChecker):
         for server in self.nodes:
             store = server.node.store
             local_rows = store._local_copy.rows()
-            cache = store._replica.cache
+            cache = store.replica.cache
             # The "mark" row identifies the table's last write, so equal marks mean up to date.
             if cache and local_rows.get(TABLE_PREFIX + "mark") == rows.get(TABLE_PREFIX + "mark"):
                 expected = _seats_by_checkout(_table_from_rows(rows))

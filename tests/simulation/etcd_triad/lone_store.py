@@ -8,6 +8,7 @@ from palserver import clock
 from palserver.triad.election.roster import PublishedServerInfo
 from palserver.triad.election.session import JOINED_PREFIX, MASTER_KEY, SERVERS_PREFIX
 from palserver.triad.etcd.client import EtcdClient
+from palserver.triad.ha_loop import HaLoop
 from palserver.triad.replication.local_copy import LocalSeatTableCopy
 from palserver.triad.store import EtcdStore
 from tests.simulation.engine.world import DiscreteEventSimulator, DriftingClock
@@ -51,7 +52,7 @@ class LoneStore:
 
     def start(self):
         """Start the HA loop, and let it load the seat table."""
-        self.task = self.loop.start(self.store.run())
+        self.task = self.loop.start(HaLoop(self.store).run())
         self.advance(MOMENT_S)
         return self
 

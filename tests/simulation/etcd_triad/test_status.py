@@ -97,7 +97,7 @@ def test_only_secondary_needs_seat_table_to_be_standby():
         for server in history.nodes[1:]:
             server.crash()
             start_server(server)
-            server.node.store._table_watch.ensure_running = lambda: None
+            server.node.store.table_watch.ensure_running = lambda: None
         advance(history, 3)
         assert server_states(history) == ["master", "starting", "standby"]
 
@@ -109,9 +109,9 @@ def test_lagging_secondary_is_not_standby_until_it_catches_up():
         store = secondary.node.store
 
         # Stop the secondary's replication, so that it misses a checkout.
-        ensure_running = store._table_watch.ensure_running
-        store._table_watch.ensure_running = lambda: None
-        secondary.loop.start(store._table_watch.stop())
+        ensure_running = store.table_watch.ensure_running
+        store.table_watch.ensure_running = lambda: None
+        secondary.loop.start(store.table_watch.stop())
         advance(history, 0.1)
         assert checkout_status(history, primary) == 201
 
@@ -124,7 +124,7 @@ def test_lagging_secondary_is_not_standby_until_it_catches_up():
         assert get_warnings(secondary) == [readiness.REPLICA_LAG_WARNING]
 
         # Let replication resume.
-        store._table_watch.ensure_running = ensure_running
+        store.table_watch.ensure_running = ensure_running
         run_until(history.world, lambda: server_states(history) == HEALTHY_STATES)
 
 

@@ -3,6 +3,7 @@
 import pytest
 
 from palserver.triad.election.last_election import ELECTION_FILE
+from palserver.triad.ha_loop import HaLoop
 from tests.simulation.etcd_triad.etcd_cluster import MEMBERS
 from tests.simulation.etcd_triad.history import create_history
 from tests.simulation.etcd_triad.profiles import PROFILES
@@ -36,9 +37,11 @@ def test_standby_waits_for_master_whose_key_is_revoked_near_expiry(seed, is_rene
             # secondary has observed is now too early.
             secondary.pause()
             heal()
-            primary.loop.start(primary_store._poll())
-            valid_until = primary_store._elector.lease_valid_until
-            run_until(world, lambda: primary_store._elector.lease_valid_until > valid_until)
+            second_loop = HaLoop(primary_store)  # The first still waits for a lost response.
+            second_loop._quorum_valid_until = primary_store.elector.lease_valid_until
+            primary.loop.start(second_loop._poll())
+            valid_until = primary_store.elector.lease_valid_until
+            run_until(world, lambda: primary_store.elector.lease_valid_until > valid_until)
             history.cut_links(links)
 
         # Revoking the leases deletes the master key.
