@@ -12,6 +12,7 @@ from tests.simulation.etcd_triad.faults import PREFIX
 CHECKERS = checks.CHECKERS | {
     "unfenced": "etcd accepts seat writes from a server that does not hold the master key (G4)",
     "unstored ttl": "a new master would wait for less than the ttl that a client was given",
+    "outdated master": "at rest, the candidate that has the current files is not master",
     "copies differ": "at rest, a server's table or its file differs from what etcd has",
 }
 

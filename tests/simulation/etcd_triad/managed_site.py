@@ -2,11 +2,10 @@
 
 from contextlib import contextmanager
 from datetime import UTC, datetime
-from unittest.mock import patch
 
 from palserver.model.timing import NEVER
 from tests.simulation.engine.history import FEATURE
-from tests.simulation.etcd_triad import servers, triad_control
+from tests.simulation.etcd_triad import triad_control
 from tests.simulation.etcd_triad.firewalled_triad import firewalled_triad
 from tests.simulation.etcd_triad.triad_control import get_status, get_warnings, run_until
 
@@ -29,7 +28,7 @@ class ManagedSite:
         """Copy a file to each server in turn."""
         for server in targets:
             self.triad.advance(0.2)
-            server.state_dir.with_name(name).write_text(text)
+            server.install_file(name, text)
 
     def reread(self):
         """Reread on all running servers."""
@@ -45,7 +44,6 @@ class ManagedSite:
 
     def start(self, *targets, wait_s=8):
         """Start servers with the files that are now on their disks."""
-        servers._server_files_cache.clear()
         for server in targets:
             triad_control.start_server(server)
             server.loop.start(server.node.publish_health())
@@ -92,10 +90,7 @@ class ManagedSite:
 @contextmanager
 def managed_site(*, primary_is_master):
     """Yield a running site with an options file that has no rules."""
-    with (
-        patch.object(servers, "_server_files_cache", {}),  # Its keys omit most files.
-        firewalled_triad(primary_is_master=primary_is_master) as triad,
-    ):
+    with firewalled_triad(primary_is_master=primary_is_master) as triad:
         site = ManagedSite(triad)
         for server in site.servers:
             server.loop.start(server.node.publish_health())
