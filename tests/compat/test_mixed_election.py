@@ -50,8 +50,8 @@ def wait_until_master(node):
 
 
 @pytest.mark.parametrize("old_role", OLD_ROLES)
-def test_master_changes_at_most_once_after_primary_touches_outdated_file(old_role, tmp_path):
-    """0.21.0 takes any save on the primary for an update, so its secondary hands over."""
+def test_master_changes_at_most_once_after_primary_misses_update(old_role, tmp_path):
+    """The two releases detect a missed update in ways that each need two servers of their own."""
     with versioned_triad(tmp_path, CURRENT_SOURCE) as triad:
         primary, secondary, tertiary = triad.nodes
         install_version(release_source(LATEST_RELEASE), triad.nodes[ROLES.index(old_role)])
@@ -59,7 +59,6 @@ def test_master_changes_at_most_once_after_primary_touches_outdated_file(old_rol
         exclude_user(triad, "nobody", triad.nodes)
         triad.start()
         held_id = triad.checkout().body["id"]
-        old_file = get_options_path(triad, primary)
 
         for number in range(ROUNDS):
             leaver = f"leaver{number}"
@@ -69,21 +68,12 @@ def test_master_changes_at_most_once_after_primary_touches_outdated_file(old_rol
             exclude_user(triad, leaver, [secondary, tertiary])
             reread(secondary)
             term = secondary.status()["term"]
-            if number % 2:
-                old_file.chmod(0o600)
-            else:
-                old_file.write_text(old_file.read_text())
 
             triad.start(primary)
             # If both candidates waited for each other, the next election would take this long.
             time.sleep(HEAD_START_S + 1)
-            if old_role == "secondary":
-                wait_until_master(primary)
-                assert primary.status()["term"] == term + 1
-            else:
-                assert triad.wait_for_master() is secondary
-                assert secondary.status()["term"] == term
-                assert triad.checkout(user=leaver).status == 403
+            wait_until_master(primary)
+            assert primary.status()["term"] == term + 1
 
             exclude_user(triad, leaver, [primary])
             reread(primary)

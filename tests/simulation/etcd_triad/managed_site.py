@@ -4,6 +4,7 @@ from contextlib import contextmanager
 from datetime import UTC, datetime
 
 from palserver.model.timing import NEVER
+from palserver.triad.election.session import VERSIONS_KEY
 from tests.simulation.engine.history import FEATURE
 from tests.simulation.etcd_triad import triad_control
 from tests.simulation.etcd_triad.firewalled_triad import firewalled_triad
@@ -12,6 +13,8 @@ from tests.simulation.etcd_triad.triad_control import get_status, get_warnings, 
 MIDNIGHT_S = datetime(2023, 11, 15, tzinfo=UTC).timestamp()  # The simulation's first.
 ADD_ON = "FEATURE SIM acme 1.0 permanent 3 SIGN=0123ABCD\n"
 EXCLUSION = f"EXCLUDE {FEATURE} USER leaver\n"
+OLD_KEY = "k7Qw2Zr9Lm4Xv8Bn3Tc6Hy1Jd5Fs0PgA\n"
+NEW_KEY = "Ue3Wi8Ro1Ma6Nz9Cx4Vb7Kl2Gh5Dq0SY\n"
 NO_RULES = "# No rules.\n"
 
 
@@ -60,6 +63,19 @@ class ManagedSite:
         self.save(name, text, *self.standbys)
         self.reread()
         self.triad.new_masters.clear()
+
+    def require_access_keys(self):
+        """Restart each server with `OLD_KEY` in ``keys.txt``."""
+        self.save("keys.txt", OLD_KEY, *self.servers)
+        for server in reversed(self.servers):
+            server.change_settings(access_keys=server.state_dir.with_name("keys.txt"))
+            self.restart(server)
+
+    def write_versions(self, value):
+        """Replace etcd's record of the current files."""
+        etcd = self.primary.node.store.etcd
+        triad_control.run_on_server(self.primary, etcd.transact([etcd.put_op(VERSIONS_KEY, value)]))
+        self.triad.advance(2)
 
     def start_slow_mode(self, server):
         """Put a server into slow mode for good, although its writes are fast."""

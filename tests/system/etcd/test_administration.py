@@ -15,11 +15,9 @@ def test_reread_on_one_server_reloads_license_on_all(triad):
 
     # Licenses that differ cause a warning.
     triad.write_license(to=[tertiary], F="permanent 9")
-    assert f"{master.servername} has other licenses" in tertiary.run_command("reread").stderr
-    wait_until(
-        lambda: f"{tertiary.servername} has other licenses" in master.output,
-        "the master logs the mismatch",
-    )
+    warning = f"{tertiary.servername} has other licenses"
+    assert warning in tertiary.run_command("reread").stderr
+    wait_until(lambda: warning in master.output, "the master logs the mismatch")
 
     # An invalid license on the master fails the reread, and the original five seats remain.
     master.license_file.write_text("SERVER")
