@@ -13,8 +13,6 @@ from palclient import Client
 from palclient.events import Waiting
 
 MAX_WAIT_S = 600
-TIMEOUT_S = 60
-"""A waiter gives up if the servers are down for this long. The default would end in a failover."""
 
 
 def wait_for_seat(servers, number, is_queued, order):
@@ -24,7 +22,7 @@ def wait_for_seat(servers, number, is_queued, order):
         if isinstance(event, Waiting):
             is_queued.set()
 
-    client = Client(servers, timeout=TIMEOUT_S, on_event=on_event)
+    client = Client(servers, on_event=on_event)
     with client, client.checkout("SINGLE", wait=MAX_WAIT_S):
         order.append(number)
 
