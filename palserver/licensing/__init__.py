@@ -29,5 +29,5 @@ and do not count as seats.
 - `tracking` has the in-memory indexes of the seat table.
 
 docs/reference/licensing-rules.md describes the rules for users. Rule IDs such as G3 refer to
-docs/explanation/high-availability.md, and B1 to B9 to `palclient.client.sources.borrowed`.
+docs/reference/conformance.md, and B1 to B9 to `palclient.client.sources.borrowed`.
 """
