@@ -41,5 +41,9 @@ def _create_ssl_context() -> ssl.SSLContext:
     try:
         import truststore
     except ImportError:
-        return ssl.create_default_context()
+        # ssl.create_default_context() fails with some virus scanners and inspection gateways.
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        context.load_default_certs()
+        return context
     return truststore.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

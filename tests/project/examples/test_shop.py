@@ -20,7 +20,9 @@ from palclient import ActivationRefused, ConfigError, checkout, computer_id, ins
 from palclient.licenses.file.reader import read_license_file
 from tests.support.fixtures.example_shop import serve_shop
 from tests.support.processes.children import WAIT_TIMEOUT_S
+from tests.support.stubs.faulty_servers import StubServer
 from tests.support.systems import needs_posix
+from tests.support.transport.tls import create_lax_ca, server_context, with_tls
 
 COMPUTER_A, COMPUTER_B, COMPUTER_C = (f"{number:012X}" for number in (0xA1, 0xB2, 0xC3))
 
@@ -105,6 +107,21 @@ def test_malformed_request_or_wrong_url_is_not_activation_refusal(activation_url
     # A mistyped URL gets an error page that is not JSON.
     with pytest.raises(json.JSONDecodeError):
         activation.activate("KEY", COMPUTER_A, url=f"{activation_url}d")
+
+
+def test_activation_works_with_gateway_root_and_unwritable_key_log(tmp_path, monkeypatch):
+    root = create_lax_ca()
+    root.cert_pem.write_to_path(tmp_path / "root.pem")
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "root.pem"))
+    monkeypatch.setenv("SSLKEYLOGFILE", str(tmp_path / "missing" / "keys.log"))
+    monkeypatch.setitem(sys.modules, "truststore", None)
+
+    def send_license(connection):
+        connection.read_request()
+        connection.send(b'HTTP/1.1 200 OK\r\nContent-Length: 16\r\n\r\n{"license": "L"}')
+
+    with StubServer(with_tls(server_context(root.issue_cert("127.0.0.1")), send_license)) as server:
+        assert activation.activate("KEY", COMPUTER_A, f"https://127.0.0.1:{server.port}/") == "L"
 
 
 def test_sale_with_invalid_customer_name_or_zero_computers_is_rejected(shop):
