@@ -14,7 +14,7 @@ response from an unrelated service.
 
     connection          An error or timeout; a foreign response (``discard_connection``); an error
     (`pool`)            status, if the host name now resolves elsewhere (`network`); a system
-                        suspend; 30 s of idleness, or 200 s for renewals.
+                        suspend; 5 s of idleness, or 200 s for renewals.
     host's addresses    10 s; failure to connect to any of them; a foreign response. Stale
                         addresses are used only while DNS is slow or failing (`platforms.resolver`).
     preferred address   15 s; a connection to another address; a foreign response.

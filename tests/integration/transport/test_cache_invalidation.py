@@ -195,9 +195,9 @@ def test_verification_failure_for_missing_feature_keeps_connection():
 
 
 @pytest.mark.parametrize(
-    "is_renewal, idle_s, expected_connections", [(0, 29, 1), (0, 31, 2), (1, 31, 1)]
+    "is_renewal, idle_s, expected_connections", [(0, 4, 1), (0, 6, 2), (1, 45, 1)]
 )
-def test_only_renewals_reuse_connection_idle_for_over_30_s(
+def test_only_renewals_reuse_connection_idle_for_over_5_s(
     exit_stack, clock, is_renewal, idle_s, expected_connections
 ):
     """A router may have dropped the connection, and only renewals have the time to retry."""
@@ -217,7 +217,14 @@ def test_only_renewals_reuse_connection_idle_for_over_30_s(
 # --- error responses ------------------------------------------------------------------------------
 
 
+@pytest.fixture
+def busy_connection(monkeypatch):
+    """Keep reusing a connection while the clock advances, as if requests were frequent."""
+    monkeypatch.setattr(network, "FOREGROUND_MAX_IDLE_S", float("inf"))
+
+
 @needs_second_loopback_address
+@pytest.mark.usefixtures("busy_connection")
 @pytest.mark.parametrize(
     "status, later_statuses", [(400, [200, 200]), (500, [500, 200]), (200, [200, 200])]
 )
@@ -256,6 +263,7 @@ def test_error_status_triggers_dns_check_that_finds_moved_server(
         assert dns.lookup_count == 2
 
 
+@pytest.mark.usefixtures("busy_connection")
 @pytest.mark.parametrize("addresses", [(IPV4_ADDRESS,), ()])
 def test_error_status_is_not_retried_if_dns_is_unchanged_or_empty(
     exit_stack, dns, clock, addresses
