@@ -23,6 +23,7 @@ response from an unrelated service.
     system trust store  An untrusted certificate, if the store was read more than 10 s ago.
     TLS session         Rejection by the server; a reload of the certificates.
     system proxy        A failed request, if the setting was read more than 10 s ago (`proxies`).
+    refused password    30 s (`proxy_login`).
 
 An application that supplies its own ``tls=`` context or transport is responsible for refreshing it.
 """

@@ -463,10 +463,10 @@ def test_direct_connection_is_not_reused_once_proxy_is_selected(exit_stack):
         for _ in range(2)
     )
     proxy_selector = Mock()
-    # The first request is direct, and the second uses the proxy.
-    proxy_selector.select.side_effect = [None, HttpProxy(f"http://127.0.0.1:{proxy.port}", "")]
     transport = make_transport(exit_stack, proxies=proxy_selector)
-    for _ in range(2):
+    # The first request is direct, and the second uses the proxy.
+    for selected in (None, HttpProxy(f"http://127.0.0.1:{proxy.port}", "")):
+        proxy_selector.select.return_value = selected
         expect_response(transport, make_request(server.port))
     assert len(server.requests) == 1
     assert len(proxy.requests) == 1

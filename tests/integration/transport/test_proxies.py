@@ -1,17 +1,30 @@
 """Test proxy settings, and the responses and requirements of HTTP gateways."""
 
+import asyncio
+import time
 import urllib.request
+from contextlib import closing
 
 import httpx
 import pytest
 
 import fakeserver
-from palclient import Client, ConfigError, NoServerReachable, doctor, find_servername
+from palclient import AsyncClient, Client, ConfigError, NoServerReachable, doctor, find_servername
 from palclient.formats.proxy import HttpProxy
-from palclient.transport.proxies import find_system_proxies
+from palclient.platforms.clock import monotonic
+from palclient.transport import is_urgent, proxy_login
+from palclient.transport.default import DefaultTransport
+from palclient.transport.proxies import ProxySelector, find_system_proxies
+from tests.support.processes.children import WAIT_TIMEOUT_S
 from tests.support.stubs import faulty_servers
+from tests.support.stubs.null_node import build_response
 from tests.support.stubs.scripted_nodes import StubMaster
-from tests.support.transport.calls import checkout_error_message
+from tests.support.transport.calls import (
+    checkout_error_message,
+    expect_failure,
+    expect_response,
+    make_request,
+)
 from tests.support.transport.httpx_calls import send_to_mock
 
 
@@ -159,3 +172,80 @@ def test_default_headers_of_injected_client_are_sent():
     assert {
         (request.headers["X-Token"], request.headers["User-Agent"]) for request in requests
     } == {("7", "solver")}
+
+
+# --- wrong passwords ------------------------------------------------------------------------------
+
+
+def run_proxy(*statuses, delay_s=0.0):
+    """Return a proxy that responds with each of these statuses in turn, and repeats the last."""
+
+    def behavior(connection):
+        while connection.read_request():
+            time.sleep(delay_s)
+            index = min(len(connection.server.requests), len(statuses)) - 1
+            connection.send(build_response(b"%d -" % statuses[index], "{}"))
+
+    return faulty_servers.StubServer(behavior)
+
+
+def login_url(proxy):
+    return f"http://licenses:outdated@127.0.0.1:{proxy.port}"
+
+
+def open_transport(proxy):
+    selector = ProxySelector(HttpProxy(login_url(proxy), "the test"))
+    return closing(DefaultTransport(proxies=selector))
+
+
+@pytest.mark.parametrize("tls, status", [(False, 407), (True, 407), (False, 401)])
+@pytest.mark.parametrize(
+    "servername, logins", [("1@lic1", 1), ("@lic1", 1), ("@lic1,@lic2,@lic3", 3)]
+)
+def test_wrong_password_is_sent_once_for_each_server(servername, logins, tls, status):
+    async def check_out_twice(proxy):
+        async with AsyncClient(servername, tls=tls, proxy=login_url(proxy)) as client:
+            for _ in range(2):
+                with pytest.raises(NoServerReachable, match="password; through the proxy"):
+                    await client.checkout("X", timeout=0)
+
+    with run_proxy(status, delay_s=0.02) as proxy:
+        asyncio.run(check_out_twice(proxy))
+    assert len(proxy.requests) == logins
+
+
+def test_password_is_tried_again_after_30_s(monkeypatch):
+    with run_proxy(407, 200) as proxy, open_transport(proxy) as transport:
+        assert expect_failure(transport, make_request(1)).retry_after_s == 30
+        monkeypatch.setattr(proxy_login, "monotonic", lambda: monotonic() + 15)
+        assert 0 < expect_failure(transport, make_request(1)).retry_after_s <= 15
+        monkeypatch.setattr(proxy_login, "monotonic", lambda: monotonic() + 30)
+        assert expect_response(transport, make_request(1)).status == 200
+
+
+def test_renewal_pauses_only_after_second_refusal_of_accepted_password(request):
+    """With a short TTL, a pause after one spurious refusal would lose the seat."""
+    token = is_urgent.set(True)
+    request.addfinalizer(lambda: is_urgent.reset(token))
+    with run_proxy(200, 407) as proxy, open_transport(proxy) as transport:
+        expect_response(transport, make_request(1))
+        pauses = [expect_failure(transport, make_request(1)).retry_after_s for _ in range(3)]
+    assert pauses[:2] == [0, 30]
+    assert len(proxy.requests) == 3
+
+
+def test_silent_port_does_not_hide_server_on_another_default_port(monkeypatch):
+    monkeypatch.setattr(proxy_login, "MAX_WAIT_S", 0.05)
+    master = StubMaster()
+
+    def behavior(connection):
+        while request := connection.read_request():
+            if b"http://lic1:27003" in request:
+                connection.send(master.respond(request.replace(b"http://lic1:27003", b"")))
+
+    with (
+        faulty_servers.StubServer(behavior) as proxy,
+        Client("@lic1", proxy=login_url(proxy), timeout=WAIT_TIMEOUT_S) as client,
+        client.checkout("X") as lease,
+    ):
+        assert lease.valid
