@@ -7,11 +7,16 @@ import pickle
 import pytest
 
 import palclient
+from fakeserver import FakeTriad
 from palclient import AsyncClient, Client, NoServerReachable, SeatsTaken, cli
+from palclient.config import find_site_config
 from tests.support.ports import closed_port
+from tests.support.processes.children import SLOW_HEARTBEAT_S, WAIT_TIMEOUT_S
 from tests.support.processes.servers import ServerProcess
 
 pytestmark = pytest.mark.real
+
+KEY = "an-access-key-of-the-site"
 
 
 @pytest.fixture(scope="module")
@@ -75,6 +80,91 @@ def test_unreachable_error_omits_site_ini_if_it_sets_same_server(conflicting_ini
         client.checkout("ONE")
     assert str(site_ini) not in str(raised.value)
     assert "network" in raised.value.user_message
+
+
+@pytest.fixture
+def ini_paths(conflicting_ini_files):
+    """Return (site INI, user INI) as the user saved it before the site had a file."""
+    site_ini, user_ini = conflicting_ini_files
+    user_ini.write_text(site_ini.read_text())
+    return site_ini, user_ini
+
+
+def append_lines(path, *lines):
+    path.write_text("\n".join([path.read_text().rstrip(), *lines, ""]))
+
+
+def checkout_error(error_class, **options):
+    with Client(timeout=0, **options) as client, pytest.raises(error_class) as raised:
+        client.checkout("ONE")
+    return raised.value
+
+
+@pytest.fixture(scope="module")
+def secure_triad():
+    with FakeTriad(
+        {"ONE": 1}, in_process=True, tls=True, access_key=KEY, heartbeat_s=SLOW_HEARTBEAT_S
+    ) as triad:
+        triad.wait_until_serving(WAIT_TIMEOUT_S)
+        yield triad
+
+
+@pytest.fixture
+def secure_site(secure_triad, ini_paths):
+    """Return (site INI, user INI). Both name the triad, but only the site's has its settings."""
+    for path in ini_paths:
+        path.write_text(f"[License]\nSERVERNAME={secure_triad.servername}\n")
+    append_lines(ini_paths[0], f"CAFILE={secure_triad.ca_file}", f"LICENSE_ACCESS_KEY={KEY}")
+    return ini_paths
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("user_line", ["", "TLS=yes"])
+def test_error_config_and_doctor_name_site_file_with_hidden_tls(secure_site, user_line, capsys):
+    site_ini, user_ini = secure_site
+    append_lines(user_ini, user_line)
+    error = checkout_error(NoServerReachable)
+    cli.main(["config"])
+    failure = next(check for check in palclient.doctor().checks if check.reason)
+    for text in (error.advice, capsys.readouterr().err, failure.found):
+        assert f"{site_ini} has TLS settings" in text
+        assert f"remove the SERVERNAME line from {user_ini}" in text
+    # The dialog would offer these as different servers.
+    assert find_site_config(palclient.find_servername()) is None
+    assert "different" not in error.user_message
+
+    user_ini.write_text("[License]\n")
+    with Client() as client, client.checkout("ONE") as lease:
+        assert lease.valid
+
+
+@pytest.mark.long
+def test_site_tls_is_not_blamed_if_argument_or_variable_overrides_it(secure_site, monkeypatch):
+    site_ini, _ = secure_site
+    assert str(site_ini) not in checkout_error(NoServerReachable, tls=False).advice
+    monkeypatch.setenv("PALCLIENT_TLS", "no")
+    assert str(site_ini) not in checkout_error(NoServerReachable).advice
+
+
+@pytest.mark.long
+@pytest.mark.filterwarnings("ignore:.*CAFILE is ignored")
+def test_error_names_tls_line_that_servername_variable_bypasses(
+    secure_triad, secure_site, monkeypatch
+):
+    site_ini, user_ini = secure_site
+    user_ini.unlink()
+    monkeypatch.setenv("PALCLIENT_SERVERNAME", secure_triad.servername)
+    assert f"{site_ini}, line 3" in checkout_error(NoServerReachable).advice
+
+
+@pytest.mark.long
+def test_rejected_key_advice_names_site_file_that_user_inherits(secure_site):
+    site_ini, user_ini = secure_site
+    site_ini.write_text(site_ini.read_text().replace(KEY, "the-outdated-access-key"))
+    append_lines(user_ini, "LICENSE_SITE_SETTINGS=yes", f"LICENSE_ACCESS_KEY={KEY}")
+    assert f"comes from {site_ini}, line 4." in checkout_error(palclient.CheckoutDenied).advice
+    failure = next(check for check in palclient.doctor().checks if check.reason == "unauthorized")
+    assert f"comes from {site_ini}, line 4." in failure.found
 
 
 def test_config_and_doctor_report_site_server_overridden_by_user_ini(
