@@ -1,9 +1,11 @@
 """``palserver run --with-etcd``: each server runs its own member, on its own loopback address."""
 
 import os
+import re
 import shutil
 import signal
 import socket
+import time
 
 import pytest
 
@@ -58,6 +60,25 @@ def test_etcd_member_is_restarted_after_crash_and_exits_with_server(triad):
         assert started_etcd_pids(node)[-1] not in running_etcd_pids(node)
     triad.start()
     assert_grants_preserved(triad, grant)
+
+
+def test_idle_time_and_checkouts_do_not_fill_etcd_log(triad):
+    """Otherwise, the cause of a failure is soon rotated away."""
+
+    def count_lines():
+        log = "".join((node.state_dir / "etcd.log").read_text() for node in triad.nodes)
+        # A busy machine causes elections, and messages about slow requests, disks and heartbeats.
+        return sum(not re.search("raft|too long|slow|trace", line) for line in log.splitlines())
+
+    triad.start()
+    wait_until_healthy(triad)
+    before = count_lines()
+    time.sleep(5)
+    for _ in range(200):
+        grant = triad.checkout()
+        assert grant.status == 201
+        triad.checkin(grant.body["id"])
+    assert count_lines() - before <= 10
 
 
 def test_wiped_and_replaced_servers_rejoin_etcd_automatically(triad):
