@@ -461,7 +461,7 @@ class Replica:
         # Clearing the replicator makes the node fail all uncommitted requests (G4).
         self.replication = self._fetch = None
         self._change_state(Transition.DEPOSED)
-        self._election.postpone_until(now)
+        self._election.on_step_down(now)
         facts = {"term": self.ballot.term, "reason": reason}
         self.effects.append(JournalLine(name="deposed", facts=facts))
 

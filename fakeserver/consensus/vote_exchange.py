@@ -31,6 +31,7 @@ class ElectionManager:
         self._failover_s = failover_s
         self._candidacy: Candidacy | None = None  # This node's election in progress.
         self._retry_at = LONG_AGO  # The earliest time to start another election.
+        self._deposed_at = LONG_AGO
         self.highest_seen_term = durable.ballot.term
 
     # --- as a voter -------------------------------------------------------------------------------
@@ -101,9 +102,10 @@ class ElectionManager:
 
     # --- as a candidate ---------------------------------------------------------------------------
 
-    def postpone_until(self, retry_at: float) -> None:
-        """Start no election before ``retry_at``."""
-        self._retry_at = retry_at
+    def on_step_down(self, now: float) -> None:
+        """Campaign again once a peer is heard. Votes that cannot arrive would delay a successor."""
+        self._retry_at = now
+        self._deposed_at = now
 
     def withdraw(self) -> None:
         """Abandon the election in progress, because there is a master."""
@@ -111,7 +113,8 @@ class ElectionManager:
 
     def next_election_at(self, detector: FailureDetector, now: float) -> float:
         """Return the earliest time to start an election, or NEVER if this node cannot win one."""
-        if self._role not in voting_rules.CANDIDATES or not detector.has_quorum(now):
+        hears_peer = detector.has_quorum(now) and detector.last_message_at >= self._deposed_at
+        if self._role not in voting_rules.CANDIDATES or not hears_peer:
             return NEVER
         is_new_cluster = self._durable.ballot.term == 0 and detector.is_new_cluster()
         if self._role is Role.PRIMARY and is_new_cluster:

@@ -87,6 +87,21 @@ def test_isolated_master_steps_down_before_successor_serves() -> None:
     assert stopped_at < serving_at
 
 
+@pytest.mark.parametrize("phase", range(5))
+def test_deposed_master_does_not_campaign_until_it_hears_peer(phase: int) -> None:
+    """Its requests may still arrive, and would waste the votes that its successor needs."""
+    triad = start_triad()
+    triad.advance(phase * 0.02)
+    elections = triad.events_of("stood")
+    for peer in SECONDARY, TERTIARY:
+        triad.cut_link(peer, PRIMARY, bidirectional=False)
+
+    triad.advance_until(lambda: triad.master() is SECONDARY)
+    assert {role for _, role, _ in triad.events_of("stood")[len(elections) :]} == {SECONDARY}
+    triad.heal()
+    triad.advance_until(lambda: triad.master() is PRIMARY)
+
+
 def test_restarted_voter_does_not_elect_second_master() -> None:
     """The restarted tertiary no longer knows that it extended the primary's master lease.
 
