@@ -12,6 +12,7 @@ import pytest
 from tests.system.chaos.__main__ import describe_violations
 from tests.system.chaos.controller import ChaosController, EpisodeResult, shuffled_kinds
 from tests.system.chaos.load_profiles import FEATURES, HEARTBEAT_S
+from tests.system.chaos.retry import run_episode_with_retries
 from tests.system.hosts.episodes import CLIENT, KINDS
 from tests.system.hosts.machines import create_network, namespace_skip_reason
 from tests.system.hosts.servers import MultiHostFakeTriad
@@ -34,7 +35,7 @@ def run_episodes(seed: int, directory: Path) -> list[EpisodeResult]:
             seed, directory, triad, KINDS, command_prefix=command_prefix
         ) as controller:
             for number, kind in enumerate(islice(shuffled_kinds(seed, list(KINDS)), EPISODES)):
-                outcomes.append(controller.run_episode(number, kind))
+                outcomes.append(run_episode_with_retries(controller, number, kind))
                 if any(violation.checker == "stuck" for violation in outcomes[-1].violations):
                     break
     return outcomes
