@@ -17,7 +17,7 @@ from tests.integration.palserver.helpers import (
     write_server_key,
 )
 from tests.support.processes.children import WAIT_TIMEOUT_S, wait_until
-from tests.support.processes.servers import HOST
+from tests.support.processes.servers import DAY_S, HOST
 
 pytestmark = pytest.mark.real
 
@@ -45,6 +45,39 @@ def test_reread_with_fewer_seats_keeps_existing_leases(server):
 
     server.checkin(checkout_ids[1])
     assert [server.checkout().status, server.checkout().status] == [201, 409]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_repeated", [False, True])
+def test_replaced_feature_needs_its_rule_for_reread_and_renewal(server, is_repeated):
+    last_day = datetime.now(UTC).date() + timedelta(days=40)
+    terms = f"{last_day:%d-%b-%Y} 2"
+    server.write_license(CAD=terms, F=terms)
+    server.options_file.write_text("EXCLUDE CAD USER eve\n")
+    server.start(clock_offset_s=0)
+    server.write_license(DESIGNER="permanent 2", F="permanent 2")
+    result = server.run_command("reread")
+    assert result.returncode == 2
+    assert "Repeat the rule for the new feature DESIGNER, or remove it." in result.stderr
+    assert f"Licenses will expire: CAD on {last_day}, F on {last_day}." in read_warnings(server)
+
+    server.options_file.write_text("EXCLUDE CAD USER eve\nEXCLUDE DESIGNER USER eve\n")
+    if is_repeated:
+        # Install the rule on its own, and leave the license to the automatic renewal.
+        renewal = server.license_file.read_text()
+        server.write_license(CAD=terms, F=terms)
+        assert server.run_command("reread").returncode == 0
+        server.license_file.write_text(renewal)
+    server.exec_python(f"clock_offset_s = {41 * DAY_S}")
+    if is_repeated:
+        server.wait_for_log("reread automatically")
+    else:
+        wait_until(lambda: "cannot renew F automatically" in read_warnings(server), "the warning")
+        assert server.checkout().problem == "expired"
+        assert server.run_command("reread").returncode == 0
+    assert server.checkout().status == 201
+    assert server.checkout(feature="DESIGNER").status == 201
+    assert server.checkout(feature="DESIGNER", user="eve").problem == "excluded"
 
 
 @pytest.mark.skipif(not hasattr(signal, "SIGHUP"), reason="POSIX only: SIGHUP")
