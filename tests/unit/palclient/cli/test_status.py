@@ -7,6 +7,7 @@ import pytest
 
 from palclient import cli, read_lmstat
 from palclient.cli.status import StatusReport, _explain_no_master, _print_text_report
+from palclient.core.failover.servername_check import compare_configuration
 from palclient.models import ROLES, Endpoint, NodeStatus, TriadStatus
 
 DATE_LINE = "Flexible License Manager status on Thu 12/31/2026 {}:50\n"
@@ -92,6 +93,26 @@ def test_status_is_definite_only_if_two_servers_have_no_quorum(
     output = capsys.readouterr().out
     assert output.startswith(first_words)
     assert ("No server is serving" in output) is is_definite
+
+
+@pytest.mark.parametrize(
+    "warning, is_printed",
+    [("The files differ: @a.", False), ("@a has missed an update.", False), ("Other.", True)],
+)
+def test_different_files_are_only_reported_if_servers_do_not(warning, is_printed, capsys):
+    nodes = tuple(
+        NodeStatus(
+            endpoint=Endpoint(host=name),
+            state="standby",
+            configuration=(("licenses", digest),),
+            warnings=(("triad", warning),),
+        )
+        for name, digest in zip("abc", "211", strict=True)
+    )
+    triad = TriadStatus(nodes=nodes, master=nodes[0])
+    report = StatusReport(triad, (), "--servers", findings=compare_configuration(nodes))
+    _print_text_report(report, is_paginated=True)
+    assert ("different licenses" in capsys.readouterr().err) is is_printed
 
 
 def test_status_fails_only_if_all_vendor_daemons_are_down(run_status_from):
