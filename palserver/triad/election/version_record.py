@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field, fields
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class FileHistory:
     """The versions of one file.
 
@@ -29,7 +29,7 @@ class FileHistory:
         return server in self.behind or digest in self.replaced
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class VersionRecord:
     """What the master stores about the versions of all files.
 
@@ -50,10 +50,11 @@ class VersionRecord:
         """Parse a record from etcd, ignoring unknown fields. A damaged one counts as lost."""
         try:
             data = json.loads(value)
+            names = [spec.name for spec in fields(FileHistory)]
             histories = {
-                part: FileHistory(*([*map(str, lists[spec.name])] for spec in fields(FileHistory)))
+                part: FileHistory(**{name: [*map(str, lists[name])] for name in names})
                 for part, lists in data["histories"].items()
             }
-            return cls(histories, data["token"])
+            return cls(histories=histories, token=data["token"])
         except (ValueError, TypeError, KeyError, AttributeError):
             return cls()
