@@ -1,5 +1,6 @@
 """Chromium, which ``make test-browser`` installs, and the fixtures for palserver's console."""
 
+import re
 import shutil
 
 import pytest
@@ -8,6 +9,7 @@ from tests.support.etcd.cluster import ETCD, EtcdCluster
 from tests.support.etcd.triad import PalserverTriad
 from tests.support.processes.servers import ServerProcess
 
+LOOPBACK = re.compile(r"//127(\.\d+){3}:")
 CHROMIUM_FLAGS = ["--disable-background-networking", "--disable-component-update", "--disable-sync"]
 
 
@@ -33,7 +35,7 @@ def page(browser):
     page.on("console", lambda message: errors.append(message.text))
     page.on("pageerror", lambda error: errors.append(str(error)))
     page.on("dialog", lambda dialog: errors.append(dialog.message))
-    page.on("request", lambda request: "//127.0.0.1:" in request.url or errors.append(request.url))
+    page.on("request", lambda request: LOOPBACK.search(request.url) or errors.append(request.url))
     yield page
     page.close()
     # Failed requests are expected: the console itself reports a dead server or a wrong password.

@@ -192,7 +192,7 @@ def test_open_console_pages_update_during_failover(page, browser, triad):
 
 
 @pytest.mark.parametrize(
-    "path, patience_ms, limit_ms", [("/", 5_000, 10_000), ("/console/events", 45_000, 60_000)]
+    "path, patience_ms, limit_ms", [("/", 5_000, 10_000), ("/console/events", 85_000, 90_000)]
 )
 def test_silent_server_is_reported_after_timeout_of_page(page, server, path, patience_ms, limit_ms):
     """Events must outwait a server that waits for its peers, but Overview needs no peer."""

@@ -59,6 +59,13 @@ def test_standalone_server_blocks_elections_until_it_has_triad_license(pages):
     assert prober.standalone_tracker.servers == {}
 
 
+def test_probed_server_is_running_only_if_it_responds_as_member_of_triad(pages):
+    prober = probe(pages, port=PORT + 1)
+    assert prober.is_running == {"a": False}
+    assert probe(pages, prober).is_running == {"a": False}
+    assert probe(pages, prober, triad=[NAME, "b", "c"]).is_running == {"a": True}
+
+
 @pytest.mark.parametrize("term, expected", [(0, set()), (1, {"a"})])
 def test_server_is_previous_master_from_its_first_term(pages, term, expected):
     assert probe(pages, term=term).previous_masters == expected

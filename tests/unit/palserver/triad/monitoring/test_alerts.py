@@ -20,6 +20,7 @@ NOW_S = 10 * ALERT_RETENTION_S
 def prober():
     prober = MissingServerProber()
     prober.has_probed = True
+    prober.is_running = {"c": False}
     return prober
 
 
@@ -69,6 +70,14 @@ def test_missing_server_warning_follows_probe_result(prober, suspended, unrelate
     assert C.name in warning
     assert cause in warning
     assert advice in warning
+
+
+def test_server_whose_etcd_lease_lapsed_is_not_reported_as_down(prober):
+    prober.is_running = {}  # The last round of probes began before the lapse.
+    assert alerts_without_tertiary(prober) == []
+    prober.is_running = {"c": True}
+    [warning] = alerts_without_tertiary(prober)
+    assert warning == f"{C.name} is running, but cannot reach etcd. Check its warnings."
 
 
 def test_only_server_that_never_joined_is_reported_before_first_probe():
