@@ -206,8 +206,9 @@ def test_silent_server_is_reported_after_timeout_of_page(page, server, path, pat
     page.route(page.url, lambda _route: None)
     with page.expect_request(page.url):
         page.evaluate("void update()")
+    signal = page.evaluate_handle("activeController.signal")
     page.clock.run_for(patience_ms)
-    assert not page.evaluate("activeController.signal.aborted")
+    assert not signal.evaluate("signal => signal.aborted")
     page.clock.run_for(limit_ms - patience_ms)
     wait_for_text(page, "This server is not responding.")
 
