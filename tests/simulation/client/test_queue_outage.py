@@ -10,11 +10,12 @@ import palclient
 from palclient import CheckoutTimeout, Client, SeatsTaken, Waiting, cli
 from palclient.cli.exec import ChildProcess, make_loss_listener
 from palclient.cli.exit_codes import ExitCode
-from palclient.client import default_clients, shared_lease
 from palclient.core import queue_outage
 from palserver.model.requests import Usage
 from tests.support.simulated.redirects import IDLE_TIMEOUT_S, ONE_SEAT
 from tests.support.simulated.server import DAY_S
+
+pytestmark = pytest.mark.usefixtures("isolated_default_clients")
 
 NOTICE = "staying in the queue"
 
@@ -229,10 +230,8 @@ def test_redirected_job_leaves_new_queue_when_it_takes_borrowed_seat(
 
 
 @pytest.fixture(params=["checkout", "editions", "with_options", "function", "seat", "refresh"])
-def wait_for_seat(request, scenario, monkeypatch):
+def wait_for_seat(request, scenario):
     """A function that queues behind ``scenario.holder``, for each way to do so."""
-    monkeypatch.setattr(default_clients, "_default_clients", {})
-    monkeypatch.setattr(shared_lease, "_managers", {})
     settings = scenario.admin.client_options
     if request.param == "refresh":
         idle_lease = make_idle_lease(scenario, scenario.client)
@@ -399,3 +398,15 @@ def test_granted_edition_is_logged_after_expired_trial_was_tried(scenario, caplo
     assert lease.feature == "F"
     assert "STD: " not in caplog.text
     assert scenario.stays_valid_over_time(lease)
+
+
+def test_seat_that_restores_idle_lease_outlasts_outage(scenario):
+    seat = partial(palclient.seat, "F", **scenario.admin.client_options)
+    idle_handle = scenario.simulation.track_lease(seat())
+    idle_handle.touch()
+    scenario.simulation.advance(IDLE_TIMEOUT_S + 30)
+    schedule_checkin(scenario, scenario.checkout(count=2), 50)
+    schedule_outage(scenario, 5, 40)
+
+    assert seat(wait=100).valid
+    assert idle_handle.valid
