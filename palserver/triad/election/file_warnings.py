@@ -49,9 +49,9 @@ def _describe_missed_update(
     sources = current or others
     effect = ""
     if info.server == cluster.master:
-        effect = ", which is not in force while it is master"
+        effect = ". Its version is in force while it is master"
     elif cluster.get_role(info.server) is not Role.TERTIARY:
-        effect = ", so a failover to it would undo that update"
+        effect = ". A failover to it would put its version in force"
     if sources and "licenses" in parts:
         source = sources[0]
         starts = describe_starts(source.name, source.entitlements, info.name, info.entitlements)
@@ -59,9 +59,9 @@ def _describe_missed_update(
     files = " and ".join(PART_NAMES[part] for part in parts)
     names = " or ".join(source.name for source in sources) or "the other servers"
     return (
-        f"{info.name} {MISSED_UPDATE} of the {files}{effect}. {cluster.restore_advice}Copy the"
-        f" current version from {names}, and run `palserver reread`. To keep its own version, give"
-        " all three servers the same files."
+        f"{info.name} {MISSED_UPDATE} of the {files}, or has undone one{effect}."
+        f" {cluster.restore_advice}Copy the current version from {names}, and run `palserver"
+        " reread`. To keep its version instead, give all three servers the same files."
     )
 
 
