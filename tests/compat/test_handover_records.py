@@ -62,7 +62,7 @@ def test_standby_warns_that_released_master_stepped_aside(fixture_dir):
     primary = read_server_info(fixture_dir / "stepped-aside.json")
     secondary = read_server_info(fixture_dir / "stranded.json")
     cluster = ClusterState(local=secondary, other_servers={primary.server: primary})
-    [warning] = selection_warnings(cluster)
+    [warning] = selection_warnings(cluster, is_unlicensed=False)
     assert warning.startswith(f"{primary.name} stepped aside")
 
 
@@ -71,5 +71,5 @@ def test_warning_gives_released_masters_time_of_return(fixture_dir):
     path = fixture_dir / "stepped-aside.json"
     returns_at = datetime.fromtimestamp(json.loads(path.read_text())["earliest_return_s"], UTC)
     primary = replace(read_server_info(path), primary_is_master=True)
-    [warning] = selection_warnings(ClusterState(local=primary))
+    [warning] = selection_warnings(ClusterState(local=primary), is_unlicensed=False)
     assert f"at {returns_at:%Y-%m-%d %H:%M:%S} UTC at the earliest" in warning
