@@ -10,7 +10,6 @@ from math import inf
 from palclient.core.flow import PROXY_LOGIN_DETAIL, FailureKind
 from palclient.formats.proxy import HttpProxy
 from palclient.platforms.clock import monotonic
-from palclient.transport import is_urgent
 from palclient.transport.background_request import BackgroundHttpRequest, ExchangeResult
 from palclient.transport.failures import TransportError
 
@@ -24,7 +23,7 @@ class ProxyLogin:
     """The proxy login for one license server, on all of its ports. Thread-safe.
 
     Until the proxy has accepted the password, requests take turns. After a refusal, they fail
-    without being sent, for the refusal's ``retry_after_s``.
+    without being sent, for the refusal's ``retry_after_s``. An accepted password gets one retry.
     """
 
     def __init__(self, proxy: HttpProxy) -> None:
@@ -59,8 +58,8 @@ class ProxyLogin:
 
     def _record(self, result: ExchangeResult) -> None:
         if isinstance(result, TransportError) and PROXY_LOGIN_DETAIL in result.detail:
-            if self._is_accepted and is_urgent.get():
-                result.retry_after_s = 0.0  # One spurious refusal must not let a lease expire.
+            if self._is_accepted:
+                result.retry_after_s = 0.0  # A spurious refusal must not cost a seat.
             self._refusal = (monotonic() + result.retry_after_s, result.detail)
             self._is_accepted = False
         elif not isinstance(result, TransportError) or result.kind is FailureKind.GATEWAY:

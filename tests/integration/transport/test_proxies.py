@@ -223,9 +223,10 @@ def test_password_is_tried_again_after_30_s(monkeypatch):
         assert expect_response(transport, make_request(1)).status == 200
 
 
-def test_renewal_pauses_only_after_second_refusal_of_accepted_password(request):
-    """With a short TTL, a pause after one spurious refusal would lose the seat."""
-    token = is_urgent.set(True)
+@pytest.mark.parametrize("is_renewal", [False, True])
+def test_pause_starts_only_after_second_refusal_of_accepted_password(request, is_renewal):
+    """A pause after one spurious refusal would lose a seat, a queue position or a check-in."""
+    token = is_urgent.set(is_renewal)
     request.addfinalizer(lambda: is_urgent.reset(token))
     with run_proxy(200, 407) as proxy, open_transport(proxy) as transport:
         expect_response(transport, make_request(1))
