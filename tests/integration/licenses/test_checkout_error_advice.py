@@ -3,6 +3,7 @@
 import asyncio
 import json
 import pickle
+import shutil
 
 import pytest
 
@@ -125,7 +126,10 @@ def test_error_config_and_doctor_name_site_file_with_hidden_tls(secure_site, use
     append_lines(user_ini, user_line)
     error = checkout_error(NoServerReachable)
     cli.main(["config"])
-    failure = next(check for check in palclient.doctor().checks if check.reason)
+    checks = palclient.doctor().checks
+    failure = next(check for check in checks if check.reason)
+    for advice in (error.advice, *(check.advice for check in checks)):
+        assert "TLS=yes" not in advice
     for text in (error.advice, capsys.readouterr().err, failure.found):
         assert f"{site_ini} has TLS settings" in text
         assert f"remove the SERVERNAME line from {user_ini}" in text
@@ -136,6 +140,26 @@ def test_error_config_and_doctor_name_site_file_with_hidden_tls(secure_site, use
     user_ini.write_text("[License]\n")
     with Client() as client, client.checkout("ONE") as lease:
         assert lease.valid
+
+
+@pytest.mark.long
+def test_own_ca_file_does_not_hide_site_tls(secure_triad, secure_site, capsys):
+    site_ini, user_ini = secure_site
+    shutil.copy(secure_triad.ca_file, user_ini.with_name("copy.pem"))
+    append_lines(user_ini, "CAFILE=copy.pem", f"LICENSE_ACCESS_KEY={KEY}")
+    cli.main(["config"])
+    assert str(site_ini) not in capsys.readouterr().err
+    assert "PAL-D02" not in [check.code for check in palclient.doctor().checks if check.reason]
+
+
+@pytest.mark.long
+def test_hidden_tls_is_not_blamed_for_refused_connections(secure_triad, conflicting_ini_files):
+    site_ini, user_ini = conflicting_ini_files
+    servers = f"[License]\nSERVERNAME={palclient.find_servername().servername}\n"
+    site_ini.write_text(f"{servers}CAFILE={secure_triad.ca_file}\n")
+    user_ini.write_text(f"{servers}TLS=yes\n")
+    assert str(site_ini) not in checkout_error(NoServerReachable).advice
+    assert next(check.code for check in palclient.doctor().checks if check.reason) == "PAL-D04"
 
 
 @pytest.mark.long
