@@ -5,6 +5,7 @@ import math
 
 import pytest
 
+from palserver.model.matched_text import SLOWNESS_ADVICE
 from palserver.triad.etcd.client import OUT_OF_RANGE, PERMISSION_DENIED, EtcdError
 from palserver.triad.etcd.health import (
     CHECK_INTERVAL_S,
@@ -65,6 +66,13 @@ def test_unreachable_external_etcd_advises_checking_configuration():
     health.is_managed = False
     assert "port 2379" in health.outage_cause
     assert "addresses and certificates" in health.outage_cause
+
+
+def test_timeout_reported_by_etcd_is_explained_like_own_timeout():
+    """The console merges the warning into that of slow mode by its advice."""
+    health = run_health_check({}, {}, {}, last_error="request timed out")
+    assert health.outage_cause == f"etcd is slow or has no quorum. {SLOWNESS_ADVICE}"
+    assert health.is_slow
 
 
 def test_members_with_same_error_share_one_warning():
