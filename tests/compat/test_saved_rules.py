@@ -56,7 +56,7 @@ def test_only_rule_that_became_void_since_release_ran_is_reported(server):
     text = f"{stored['text']}EXCLUDE F:VERSION=0.2 USER fay\n"
     server.license.with_name(stored["options"]).write_text(text, "latin-1")
     [warning] = server.start().warnings("files")
-    assert "A rule in line 5" in warning
+    assert "The EXCLUDE rule in line 5" in warning
 
 
 def test_warning_about_excluded_queued_user_survives_upgrade(server):

@@ -58,7 +58,7 @@ def test_replaced_feature_needs_its_rule_for_reread_and_renewal(server, is_repea
     server.write_license(DESIGNER="permanent 2", F="permanent 2")
     result = server.run_command("reread")
     assert result.returncode == 2
-    assert "Repeat the rule for the new feature DESIGNER, or remove it." in result.stderr
+    assert "Repeat the same rule for the new feature DESIGNER, or remove it." in result.stderr
     assert f"Licenses will expire: CAD on {last_day}, F on {last_day}." in read_warnings(server)
 
     server.options_file.write_text("EXCLUDE CAD USER eve\nEXCLUDE DESIGNER USER eve\n")

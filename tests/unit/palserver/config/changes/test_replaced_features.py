@@ -13,6 +13,7 @@ NAMES = ["CAD", "CAD2", "CAM", "ACME_CAD", "DESIGNER", "MESH"]
 KEYWORDS = ["INCLUDE", "EXCLUDE", "EXCLUDE_BORROW", "MAX 1"]
 OLD = "1.0 1-apr-2030 2"
 NEW = "1.0 1-apr-2031 2"
+EXPIRED = "1.0 1-jan-2030 2"
 DAYS = [0, 30, 32, 35]  # The old lines expire after 31.
 SUPERSEDE = f'ISSUED=1-mar-2030 SUPERSEDE="{" ".join(NAMES)} BUNDLE PLOT"'
 LAYOUTS = {"overwrite": "", "supersede": SUPERSEDE, "wait": f"{SUPERSEDE} START=1-may-2030"}
@@ -28,11 +29,16 @@ class Rule(NamedTuple):
 
 
 class Change(NamedTuple):
-    """The features before and after a change, and the rules, which stay the same."""
+    """The features before and after a change, and the rules, which stay the same.
+
+    ``trials`` are further features of the old license, which expired long ago.
+    """
 
     old: list[str]
     new: list[str]
     rules: list[Rule]
+    trials: list[str]
+    leavers: list[str]  # Each has an EXCLUDEALL.
 
     def list_lost_rules(self):
         """The model: return the rules that an added feature lacks, by line number."""
@@ -40,7 +46,8 @@ class Change(NamedTuple):
         def has_rule(feature, rule):
             has_list = any(x.keyword == "INCLUDE" and x.feature == feature for x in self.rules)
             is_repeated = rule._replace(feature=feature) in self.rules
-            return is_repeated or (rule.keyword == "INCLUDE" and has_list)
+            has_left = rule.keyword == "EXCLUDE" and rule.user in self.leavers
+            return is_repeated or has_left or (rule.keyword == "INCLUDE" and has_list)
 
         added = set(self.new) - set(self.old)
         return {
@@ -60,7 +67,9 @@ def make_change(rng):
         for feature in rng.sample(NAMES, rng.choice([0, 3, 6])):
             user = rng.choice([rule.user, rule.user, *users])
             rules.append(Rule(rule.keyword, feature, user))
-    return Change(old, new, list(dict.fromkeys(rules))[:10])
+    rules = list(dict.fromkeys(rules))[:10]
+    trials = [name for name in new if name not in old and rng.random() < 0.5]
+    return Change(old, new, rules, trials, rng.sample(users, rng.randint(0, 1)))
 
 
 def start_with_change(site, rng, days, layout):
@@ -71,12 +80,13 @@ def start_with_change(site, rng, days, layout):
     change = make_change(rng)
     qualifier = rng.choice(["", ":VERSION=1.0"])
     lines = (f"{x.keyword} {x.feature}{qualifier} USER {x.user}\n" for x in change.rules)
-    site.options.write_text("".join(lines))
+    leavers = (f"EXCLUDEALL USER {user}\n" for user in change.leavers)
+    site.options.write_text("".join([*lines, *leavers]))
     lines = [f"FEATURE {name} {OLD}" for name in [*change.old, "PLOT"]]
     if rng.random() < 0.3:
         lines[0] = f"FEATURE BUNDLE {OLD}"
         lines.append(f'PACKAGE BUNDLE COMPONENTS="{change.old[0]}"')
-    site.start_with(*lines)
+    site.start_with(*lines, *(f"FEATURE {name} {EXPIRED}" for name in change.trials))
     site.pass_days(days)
     site.restart()
     lines = (f"FEATURE {name} {NEW} {LAYOUTS[layout]}" for name in [*change.new, "PLOT"])
@@ -95,7 +105,7 @@ def test_reread_rejects_same_rules_as_model(site, seed):
     rng = random.Random(seed)
     change = start_with_change(site, rng, rng.choice(DAYS), rng.choice(list(LAYOUTS)))
     problems = " ".join(site.run(site.admin.reread(preview=True))["problems"])
-    numbers = set(map(int, re.findall(r"A rule in line (\d+)", problems)))
+    numbers = set(map(int, re.findall(r"rule in line (\d+)", problems)))
     assert numbers == set(change.list_lost_rules()), change
 
 
@@ -133,8 +143,70 @@ def test_problem_names_each_new_feature_that_lacks_rule(site):
     start_with_cad(site, "EXCLUDE CAD USER eve\nEXCLUDE DRAW USER eve")
     replace_cad(site, "DRAW", "MODEL", "VIEW")
     (problem,) = list_problems(site)
-    assert problem.startswith("A rule in line 1 of")
-    assert problem.endswith("CAD. Repeat the rule for the new features MODEL, VIEW, or remove it.")
+    assert problem.startswith("The EXCLUDE rule in line 1 of")
+    assert problem.endswith("the same rule for the new features MODEL, VIEW, or remove it.")
+
+
+@pytest.mark.parametrize(
+    "cad_expiry, designer_expiry, is_added",
+    [
+        ("permanent", "1-jan-2030", True),
+        ("28-feb-2030", "1-jan-2030", True),
+        ("permanent", "21-feb-2030", True),
+        ("permanent", "22-feb-2030", False),
+        ("permanent", "28-feb-2030", False),
+        ("28-feb-2030", "28-feb-2030", False),
+        ("27-feb-2030", "25-feb-2030", False),
+        ("1-jan-2030", "1-jan-2030", False),
+        ("1-jan-2030", "1-feb-2030", False),
+    ],
+)
+def test_feature_is_added_if_it_had_long_expired(site, cad_expiry, designer_expiry, is_added):
+    site.options.write_text("EXCLUDE CAD USER eve\n")
+    site.start_with(f"FEATURE CAD 1.0 {cad_expiry} 2", f"FEATURE DESIGNER 1.0 {designer_expiry} 2")
+    site.write("old", f"FEATURE DESIGNER {NEW}")
+    assert bool(list_problems(site)) is is_added
+    site.settle()
+    assert (site.count("DESIGNER") == 0) is is_added
+
+
+def test_new_feature_that_has_expired_needs_no_rule(site):
+    start_with_cad(site)
+    site.write("old", f"FEATURE PLOT {NEW}", f"FEATURE VIEW {EXPIRED}")
+    assert list_problems(site) == []
+
+
+@pytest.mark.parametrize(
+    "terms, qualifier", [("", ""), ("USER_BASED", ""), ("USER_BASED", ":USER_BASED=ANY")]
+)
+@pytest.mark.parametrize(
+    "other_rule, is_problem",
+    [("", True), ("INCLUDEALL USER ann", True), ("INCLUDE DES:USER_BASED=ANY USER bob", False)],
+)
+def test_named_successor_needs_include(site, terms, qualifier, other_rule, is_problem):
+    site.options.write_text(f"INCLUDE CAD{qualifier} USER ann\n{other_rule}\n")
+    site.start_with(f"FEATURE CAD {OLD} {terms}")
+    site.write("old", f"FEATURE DES {NEW} USER_BASED")
+    assert bool(list_problems(site)) is is_problem
+
+
+@pytest.mark.parametrize(
+    "target, waits", [("USER eve", False), ("USER bob", True), ("HOST eve", True)]
+)
+def test_excludeall_repeats_exclude_with_same_type_and_name(site, target, waits):
+    start_with_cad(site, f"EXCLUDE CAD USER eve\nEXCLUDEALL {target}")
+    replace_cad(site, "DESIGNER")
+    assert bool(list_problems(site)) is waits
+    site.pass_days(20)
+    assert (site.count("PLOT") == 0) is waits
+
+
+def test_warning_omits_automatic_renewal_if_it_is_off(site):
+    start_with_cad(site, "EXCLUDE CAD USER eve\nAUTOMATIC_REREAD OFF")
+    replace_cad(site, "DESIGNER")
+    (warning,) = site.warnings("files")
+    assert "would lose CAD" in warning
+    assert "will wait" not in warning
 
 
 def test_feature_that_is_not_served_needs_no_rule(site):
