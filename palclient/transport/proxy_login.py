@@ -49,16 +49,17 @@ class ProxyLogin:
                 exchange.proxy = str(self._proxy)
                 exchange.connected = True  # Otherwise, the proxy is reported as unreachable.
                 return TransportError(FailureKind.GATEWAY, detail, retry_after_s=pause_s)
+            was_accepted = self._is_accepted  # An overlapping request may be refused first.
             result = fetch()
-            self._record(result)
+            self._record(result, was_accepted=was_accepted)
             return result
         finally:
             if has_turn:
                 self._turn.release()
 
-    def _record(self, result: ExchangeResult) -> None:
+    def _record(self, result: ExchangeResult, *, was_accepted: bool) -> None:
         if isinstance(result, TransportError) and PROXY_LOGIN_DETAIL in result.detail:
-            if self._is_accepted:
+            if was_accepted:
                 result.retry_after_s = 0.0  # A spurious refusal must not cost a seat.
             self._refusal = (monotonic() + result.retry_after_s, result.detail)
             self._is_accepted = False

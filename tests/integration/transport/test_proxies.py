@@ -4,16 +4,19 @@ import asyncio
 import time
 import urllib.request
 from contextlib import closing
+from types import SimpleNamespace
 
 import httpx
 import pytest
 
 import fakeserver
 from palclient import AsyncClient, Client, ConfigError, NoServerReachable, doctor, find_servername
+from palclient.core.flow import PROXY_LOGIN_DETAIL, FailureKind
 from palclient.formats.proxy import HttpProxy
 from palclient.platforms.clock import monotonic
 from palclient.transport import is_urgent, proxy_login
 from palclient.transport.default import DefaultTransport
+from palclient.transport.failures import TransportError
 from palclient.transport.proxies import ProxySelector, find_system_proxies
 from tests.support.processes.children import WAIT_TIMEOUT_S
 from tests.support.stubs import faulty_servers
@@ -233,6 +236,22 @@ def test_pause_starts_only_after_second_refusal_of_accepted_password(request, is
         pauses = [expect_failure(transport, make_request(1)).retry_after_s for _ in range(3)]
     assert pauses[:2] == [0, 30]
     assert len(proxy.requests) == 3
+
+
+def test_refusals_of_overlapping_requests_count_as_one():
+    login = proxy_login.ProxyLogin(proxy=None)
+    exchange = SimpleNamespace(pending=SimpleNamespace(response_deadline=monotonic() + 60))
+
+    def refuse():
+        return TransportError(FailureKind.GATEWAY, PROXY_LOGIN_DETAIL, retry_after_s=30)
+
+    def refuse_after_another_request():
+        login.send(exchange, refuse)
+        return refuse()
+
+    login.send(exchange, lambda: "accepted")
+    assert login.send(exchange, refuse_after_another_request).retry_after_s == 0
+    assert login.send(exchange, refuse).retry_after_s == 30
 
 
 def test_silent_port_does_not_hide_server_on_another_default_port(monkeypatch):
