@@ -6,7 +6,7 @@ from tests.simulation.recovery.histories import generate_dialog_history, shrink
 from tests.simulation.recovery.runner import check_random_history
 
 # These seeds have exposed bugs.
-REGRESSION_SEEDS = (13, 27, 29, 38, 68, 72, 73, 79, 87, 91, 93, 98, 183, 276)
+REGRESSION_SEEDS = (13, 22, 27, 29, 38, 68, 72, 73, 79, 87, 91, 93, 98, 183, 276)
 LONG_SEEDS = [seed for seed in range(50) if seed not in REGRESSION_SEEDS] + [2067, 5131, 5140]
 
 
