@@ -35,6 +35,7 @@ def test_random_faults_violate_no_invariant(profile):
         ("mixed", 2386),  # the simulator compared the copies during a write
         ("mixed", 826),  # the successor had not seen the last term, and did not wait for its master
         ("restores", 4802),  # the times in a snapshot were taken for the other servers' clocks
+        ("crowds, restored", 4068),  # the checks did not allow for an interrupted repair
         ("etcd", 1616),  # the master waited for a lost response while cleaning a full etcd
         ("unreachable masters", 8300683),  # the final checks ran during a failback
     ],
